@@ -220,7 +220,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Removes the members that were silent for this long, or do not give up their partitions in time.
+    /// Removes the members that were silent for their session, which is this long by default, or do not give up their partitions in time.
     pub(crate) async fn end_sessions(&self, timeout: Duration) {
         for (id, late) in self.late_members(timeout).unwrap_or_default() {
             let remove = |group: &mut AssignedGroup, topics: &Topics| {
@@ -240,6 +240,7 @@ impl Coordinator {
         self.meta.read(|state| {
             sessions.bytes = state.assigned_groups().values().map(bytes_of).sum();
             for (id, group) in state.assigned_groups() {
+                let timeout = state.group_settings(id).consumer_session_timeout(timeout);
                 for (member_id, member) in &group.members {
                     let key = (id.clone(), member_id.clone());
                     let mut session = known.remove(&key).unwrap_or_default();

@@ -18,6 +18,7 @@ use super::answer::{MetaAnswer, Refused};
 use super::assigned::Unclaimed;
 use super::audit::event_of;
 use super::command::{self, MetaCommand};
+use super::group_change::{GROUP_SETTINGS_EVENT, GroupChange};
 use super::groups::AssignedChange;
 use super::id_skip::{IdSkip, RESTORE_LEVEL};
 use super::limits::{
@@ -40,6 +41,7 @@ const ID_SKIP: u32 = 28;
 const ACTIVATION: u32 = 30;
 const QUOTA: u32 = 31;
 const SHARE: u32 = 32;
+const GROUP: u32 = 33;
 
 /// A command of any table.
 pub(crate) trait Change: Any {
@@ -98,6 +100,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         ACTIVATION => decode::<Activation>(bytes),
         QUOTA => decode::<QuotaChange>(bytes),
         SHARE => decode::<ShareChange>(bytes),
+        GROUP => decode::<GroupChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -462,5 +465,42 @@ impl Change for QuotaChange {
 
     fn encode(&self) -> Vec<u8> {
         encode(QUOTA, self)
+    }
+}
+
+impl Change for GroupChange {
+    type Answer = Result<(), Refused>;
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(GROUP_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        match self {
+            GroupChange::Settings { id, changes, .. } => {
+                Some(json!({"event": GROUP_SETTINGS_EVENT, "group": id, "settings": changes}))
+            }
+        }
+    }
+
+    fn with_event(&self, signed: &str) -> Option<Self> {
+        let mut change = self.clone();
+        let GroupChange::Settings { event, .. } = &mut change;
+        *event = Some(signed.to_string());
+        Some(change)
+    }
+
+    fn adds_to_state(&self) -> bool {
+        match self {
+            GroupChange::Settings { changes, .. } => changes.values().any(Option::is_some),
+        }
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(&state.change_group(*self))
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(GROUP, self)
     }
 }

@@ -6,6 +6,7 @@ use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::answer::Refused;
 use super::assigned::{AssignedGroup, Claim, Unclaimed};
+use super::group_settings::GroupSettingsTable;
 use super::limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition};
 use super::send_order::SendOrder;
@@ -176,6 +177,7 @@ pub(super) struct Groups {
     /// For groups with pending offsets, from level 10 on.
     pub(super) send_orders: BTreeMap<String, SendOrder>,
     pub(super) share: ShareGroups,
+    pub(super) settings: GroupSettingsTable,
 }
 
 impl Groups {

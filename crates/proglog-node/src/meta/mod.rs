@@ -17,9 +17,13 @@ mod change;
 mod command;
 #[cfg(test)]
 mod fuzz;
+mod group_change;
+mod group_requests;
+mod group_settings;
 mod groups;
 mod id_skip;
 mod idle_ids;
+mod iso_duration;
 #[cfg(test)]
 mod isolation_tests;
 mod leaders;
@@ -61,6 +65,8 @@ pub use audit::on_behalf_of;
 pub(crate) use catalog::TABLE_TYPES;
 pub use catalog::{CLEANUP_POLICY, MIN_INSYNC, REMOTE_ENABLE, REPLICATION_FACTOR, SETTINGS, TABLE_ENABLE};
 pub use command::MetaCommand;
+pub use group_requests::alter_group_settings;
+pub use group_settings::{DEAD_LETTER_TOPIC, GROUP_SETTINGS, GroupSettings, OffsetReset, SettingChanges};
 pub use groups::ConsumerGroup;
 pub(crate) use groups::{AssignedChange, OFFSET_BYTES};
 pub use groups::{CommittedOffset, Generation, GroupMember, Offsets};

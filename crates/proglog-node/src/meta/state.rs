@@ -14,6 +14,8 @@ use super::audit::{AUDIT_TOPIC, Events, RETENTION_MS, with_member};
 use super::captured::CapturedState;
 use super::catalog::{CLEANUP_POLICY, REMOTE_ENABLE, SEGMENT_BYTES};
 use super::command::MetaCommand;
+use super::group_change::GroupChange;
+use super::group_settings::GroupSettings;
 use super::groups::{AssignedChange, CommittedOffset, ConsumerGroup, Groups, Terms};
 use super::id_skip::{IdSkip, RESTORE_LEVEL, Rollback, has_jumped, skipped_producer_ids};
 use super::leaders::{Eligible, choose_leaders};
@@ -165,6 +167,18 @@ impl MetaState {
     /// The consumer group with this id.
     pub fn group(&self, id: &str) -> Option<&ConsumerGroup> {
         self.groups.by_id.get(id)
+    }
+
+    /// The settings of a group; the defaults if none were set.
+    #[doc(hidden)]
+    pub fn group_settings(&self, group: &str) -> &GroupSettings {
+        self.groups.settings.of(group)
+    }
+
+    /// The ids that have a setting, whether or not their group exists.
+    #[doc(hidden)]
+    pub fn groups_with_settings(&self) -> impl Iterator<Item = &str> {
+        self.groups.settings.groups()
     }
 
     /// How many members a group has, in either protocol.
@@ -511,6 +525,17 @@ impl MetaState {
         Ok(())
     }
 
+    pub(super) fn change_group(&mut self, change: GroupChange) -> Result<(), Refused> {
+        self.need(GROUP_LEVEL, true);
+        let event = match change {
+            GroupChange::Settings { id, changes, event } => {
+                self.groups.settings.change(id, &changes).map(|()| event)?
+            }
+        };
+        let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
+        Ok(())
+    }
+
     pub(super) fn skip_ids(&mut self, skip: IdSkip) {
         self.need(RESTORE_LEVEL, true);
         self.changes += 1;
@@ -718,6 +743,7 @@ impl MetaState {
         }
         if version > VERSION_OF_LEVEL_13 {
             self.groups.share.put(&mut out);
+            self.groups.settings.put(&mut out);
         }
         CapturedState { head, schemas, tail: out.into_bytes() }
     }
@@ -778,6 +804,7 @@ impl MetaState {
         }
         if version > VERSION_OF_LEVEL_13 {
             groups.share = Stored::take(fields, "share groups")?;
+            groups.settings = Stored::take(fields, "settings of groups")?;
         }
         fields.end()?;
         let mut state = MetaState {

@@ -1,4 +1,4 @@
-//! Replays users, ACLs and quotas across gaps. Each of their changes has an event in the audit topic, from which a lost one is redone.
+//! Replays users, ACLs, quotas and group settings across gaps. Each of their changes has an event in the audit topic, from which a lost one is redone.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,6 +12,7 @@ use crate::access::{Policy, Rule};
 use crate::meta::access::{AccessChange, ForgetPassword};
 use crate::meta::audit::{AUDIT_TOPIC, Events};
 use crate::meta::command::MetaCommand;
+use crate::meta::group_change::{GROUP_SETTINGS_EVENT, GroupChange};
 use crate::meta::quotas::{QUOTA_EVENT, QuotaChange};
 use crate::meta::state::MetaState;
 
@@ -170,6 +171,11 @@ fn redo(state: &mut MetaState, event: &Value, report: &mut Report) {
         QUOTA_EVENT => {
             let Ok(entry) = serde_json::from_value(event["quota"].clone()) else { return };
             Entry::Quota(QuotaChange { entry, event: None }).apply(state);
+        }
+        GROUP_SETTINGS_EVENT => {
+            let Ok(changes) = serde_json::from_value(event["settings"].clone()) else { return };
+            let id = event["group"].as_str().unwrap_or_default().to_string();
+            Entry::Group(GroupChange::Settings { id, changes, event: None }).apply(state);
         }
         // The event names the schema, but does not hold its text.
         "schema.register" => {

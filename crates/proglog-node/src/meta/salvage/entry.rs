@@ -7,6 +7,7 @@ use proglog_replication::raft::LogFragment;
 
 use crate::meta::change::{Change, decode_change};
 use crate::meta::command::MetaCommand;
+use crate::meta::group_change::GroupChange;
 use crate::meta::groups::AssignedChange;
 use crate::meta::partitions::{OFFSETS_TOPIC, PartitionChange};
 use crate::meta::quotas::QuotaChange;
@@ -24,6 +25,7 @@ pub(super) enum Entry {
     Transaction(TransactionChange),
     Schema(SchemaChange),
     Quota(QuotaChange),
+    Group(GroupChange),
     /// A command that means the same after a gap.
     Other(Box<dyn Change>),
 }
@@ -39,6 +41,7 @@ impl Entry {
             .or_else(|change| change.downcast().map(|it| Entry::Transaction(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Schema(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Quota(*it)))
+            .or_else(|change| change.downcast().map(|it| Entry::Group(*it)))
             .or_else(|_| decode_change(bytes).map(Entry::Other))
     }
 
@@ -59,6 +62,7 @@ impl Entry {
             Entry::Transaction(change) => Box::new(change),
             Entry::Schema(change) => Box::new(change),
             Entry::Quota(change) => Box::new(change),
+            Entry::Group(change) => Box::new(change),
             Entry::Other(change) => change,
         };
         let _answer = change.apply(state);
@@ -84,6 +88,7 @@ impl Entry {
         match (self, self.outer_command()) {
             (Entry::Schema(change), _) => change.event.as_deref(),
             (Entry::Quota(change), _) => change.event.as_deref(),
+            (Entry::Group(GroupChange::Settings { event, .. }), _) => event.as_deref(),
             (_, Some(MetaCommand::Audited { event, .. })) => Some(event),
             _ => None,
         }

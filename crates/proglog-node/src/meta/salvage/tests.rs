@@ -503,3 +503,22 @@ fn a_lost_quota_change_is_redone_from_its_audit_event() {
         assert!(report.contains("quota.alter"), "{report}");
     }
 }
+
+#[test]
+fn lost_group_settings_are_redone_from_their_audit_event() {
+    let (mut history, mut indexes) = (History::default(), Vec::new());
+    history.token("root", false);
+    for (id, limit) in [("a", Some("2")), ("b", Some("3")), ("a", None), ("b", Some("4"))] {
+        let changes = [("share.delivery.count.limit".to_string(), limit.map(str::to_string))].into();
+        let change =
+            crate::meta::group_change::GroupChange::Settings { id: id.to_string(), changes, event: None };
+        let event = sign(change.audit_event(&history.state).unwrap(), 1, history.log.len() as u64);
+        history.audit.insert(history.audit.len() as u64, serde_json::from_str(&event).unwrap());
+        indexes.push(history.write(change.with_event(&event).unwrap()));
+    }
+    for lost in indexes {
+        let (state, report) = history.without(&[lost]);
+        assert_eq!(["a", "b"].map(|id| state.group_settings(id).delivery_count_limit()), [5, 4]);
+        assert!(report.contains("group.alter"), "{report}");
+    }
+}

@@ -1,5 +1,7 @@
 //! What a node chooses where its clients say nothing.
 
+use std::time::Duration;
+
 use super::Admin;
 
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +20,10 @@ impl Defaults {
     /// Those of Kafka, except for its minimum session timeout of 6 s: release `fa46388` accepted shorter ones.
     pub const USUAL: Defaults =
         Defaults { partitions: 1, session_min_ms: 1, consumer_session_ms: 45_000, trims_compacted: false };
+
+    pub fn consumer_session(&self) -> Duration {
+        Duration::from_millis(self.consumer_session_ms as u64)
+    }
 
     /// How often such a member sends a heartbeat.
     pub fn consumer_heartbeat_ms(&self) -> i32 {

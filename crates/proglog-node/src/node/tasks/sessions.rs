@@ -11,6 +11,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(super) async fn keep_ending(groups: Arc<Coordinator>, admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        groups.end_sessions(Duration::from_millis(admin.defaults().consumer_session_ms as u64)).await;
+        groups.end_sessions(admin.defaults().consumer_session()).await;
     }
 }

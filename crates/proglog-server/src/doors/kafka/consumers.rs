@@ -105,7 +105,12 @@ async fn hear(
             .map(|DescribedPartitions { topic_id, partitions, .. }| OwnedPartitions { topic_id, partitions });
         Box::new(Assignment { topic_partitions: owned.collect() })
     });
-    let heartbeat_interval_ms = match context.node.admin().defaults().consumer_heartbeat_ms() {
+    let session = context.node.admin().defaults().consumer_session();
+    let interval = context
+        .node
+        .meta()
+        .read(|state| state.group_settings(&request.group_id).consumer_heartbeat_interval(session));
+    let heartbeat_interval_ms = match interval.as_millis() as i32 {
         _ if heard.epoch < JOINS => 0,
         usual if heard.is_waiting => usual.min(WAITING_INTERVAL_MS),
         usual => usual,

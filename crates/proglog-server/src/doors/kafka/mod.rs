@@ -13,6 +13,7 @@ mod consumers;
 mod elections;
 mod faults;
 mod fetch;
+mod group_settings;
 mod groups;
 mod hints;
 mod holding;

@@ -1,4 +1,4 @@
-//! Showing the settings of topics and nodes, and changing those of topics.
+//! Showing the settings of topics, groups and nodes, and changing those of topics and groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,14 @@ use proglog_kafka::protocol::topics::{
 use proglog_kafka::protocol::{ErrorCode, REQUEST_BYTES_MAX};
 use proglog_node::access::{Operation, Resource};
 use proglog_node::meta::{
-    MIN_INSYNC, REPLICATION_FACTOR, SETTINGS, Setting, Topic, TopicSettings, Values, is_topic_name, words_of,
+    GROUP_SETTINGS, GroupSettings, MIN_INSYNC, REPLICATION_FACTOR, SETTINGS, Setting, SettingChanges, Topic,
+    TopicSettings, Values, is_topic_name, words_of,
 };
 use proglog_replication::raft::LAG_TIME_MAX;
 
-use super::Context;
 use super::faults::{Because, Failure, code_of};
 use super::repeats::repeated;
+use super::{Context, group_settings};
 
 /// What settings can belong to.
 const TOPIC: i8 = 2;
@@ -30,6 +31,7 @@ const SET_FOR_TOPIC: i8 = 1;
 const SET_AT_START: i8 = 4;
 const SET_BY_DEFAULT: i8 = 5;
 const SET_FOR_LOGGER: i8 = 6;
+const SET_FOR_GROUP: i8 = 8;
 /// What is done to a setting.
 const SET: i8 = 0;
 const UNSET: i8 = 1;
@@ -56,6 +58,17 @@ fn synonym(name: &str, value: impl ToString, source: i8) -> DescribeConfigsSynon
     DescribeConfigsSynonym { name: name.to_string(), value: Some(value.to_string()), source }
 }
 
+fn type_of(setting: &Setting) -> i8 {
+    match setting.values {
+        Values::Truth => BOOLEAN,
+        Values::OneOf(_) | Values::Text | Values::ColumnTypes => STRING,
+        Values::Int(..) => INT,
+        Values::Long(_) => LONG,
+        Values::Share => DOUBLE,
+        Values::SomeOf(_) | Values::Replicas => LIST,
+    }
+}
+
 /// A setting of a topic with so many replicas. What the node has chosen is shown as the default: tools copy and compare all else.
 fn show(setting: &Setting, settings: &TopicSettings, replicas: usize) -> Shown {
     let (is_set, text) = (settings.is_set_by_user(setting.name), settings.text(setting.name));
@@ -71,14 +84,7 @@ fn show(setting: &Setting, settings: &TopicSettings, replicas: usize) -> Shown {
         value: Some(if is_set { text.to_string() } else { default }),
         config_source: if is_set { SET_FOR_TOPIC } else { SET_BY_DEFAULT },
         synonyms: own.into_iter().chain(of_broker).collect(),
-        config_type: match setting.values {
-            Values::Truth => BOOLEAN,
-            Values::OneOf(_) | Values::Text | Values::ColumnTypes => STRING,
-            Values::Int(..) => INT,
-            Values::Long(_) => LONG,
-            Values::Share => DOUBLE,
-            Values::SomeOf(_) | Values::Replicas => LIST,
-        },
+        config_type: type_of(setting),
         documentation: Some(setting.about.to_string()),
         ..Shown::default()
     }
@@ -86,6 +92,27 @@ fn show(setting: &Setting, settings: &TopicSettings, replicas: usize) -> Shown {
 
 pub(super) fn of_topic(topic: &Topic) -> impl Iterator<Item = Shown> {
     SETTINGS.iter().map(|setting| show(setting, &topic.settings, topic.replicas.first().map_or(1, Vec::len)))
+}
+
+fn of_group(context: &Context, settings: &GroupSettings) -> Vec<Shown> {
+    let session = context.node.admin().defaults().consumer_session();
+    let show = |setting: &Setting| {
+        let (is_set, value) = (settings.is_set(setting.name), settings.effective(setting, session));
+        let own = is_set.then(|| synonym(setting.name, &value, SET_FOR_GROUP));
+        let of_broker = (!setting.broker_name.is_empty()).then(|| {
+            synonym(setting.broker_name, GroupSettings::default().effective(setting, session), SET_BY_DEFAULT)
+        });
+        Shown {
+            name: setting.name.to_string(),
+            value: Some(value),
+            config_source: if is_set { SET_FOR_GROUP } else { SET_BY_DEFAULT },
+            synonyms: own.into_iter().chain(of_broker).collect(),
+            config_type: type_of(setting),
+            documentation: Some(setting.about.to_string()),
+            ..Shown::default()
+        }
+    };
+    GROUP_SETTINGS.iter().map(show).collect()
 }
 
 /// The settings of this node under Kafka's names, with the defaults of topics.
@@ -160,8 +187,9 @@ pub(super) async fn list(
     context: &Context,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
+    context.catch_up().await;
     let kinds = if request.resource_types.is_empty() {
-        [TOPIC, BROKER, LOGGER].into()
+        [TOPIC, BROKER, LOGGER, GROUP].into()
     } else {
         BTreeSet::from_iter(request.resource_types)
     };
@@ -173,7 +201,10 @@ pub(super) async fn list(
                 context.node.meta().read(|state| state.topics().map(|(name, _)| name.to_string()).collect())
             }
             BROKER | LOGGER => context.brokers().iter().map(|broker| broker.node_id.to_string()).collect(),
-            CLIENT_METRICS | GROUP => continue,
+            GROUP => {
+                context.node.meta().read(|state| state.groups_with_settings().map(str::to_string).collect())
+            }
+            CLIENT_METRICS => continue,
             _ => {
                 listed = listed.and(Err(ErrorCode::UNSUPPORTED_VERSION));
                 break;
@@ -221,7 +252,8 @@ pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest)
             (TOPIC, name) => {
                 with_topic(context, Operation::DescribeConfigs, name, |topic| of_topic(topic).collect())
             }
-            (BROKER, "") | (CLIENT_METRICS | GROUP, _) => Ok(Vec::new()),
+            (GROUP, id) => group_settings::read(context, id).map(|settings| of_group(context, &settings)),
+            (BROKER, "") | (CLIENT_METRICS, _) => Ok(Vec::new()),
             (LOGGER, _) => Ok(vec![root_logger()]),
             (BROKER, id) if id == context.node_id().to_string() => Ok(of_broker(context)),
             (BROKER, _) => {
@@ -249,7 +281,7 @@ pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest)
     DescribeConfigsResponse { throttle_time_ms: 0, results: results.collect() }
 }
 
-/// Sets all settings of topics anew: those that a user has set and that are not named go back to the default.
+/// Sets all settings anew: those that a user has set and that are not named go back to the default.
 pub(super) async fn replace(context: &Context, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let resources = request.resources.into_iter().map(|resource| {
         let set = resource.configs.into_iter().map(|config| AlterableConfig {
@@ -271,7 +303,7 @@ pub(super) async fn replace(context: &Context, request: AlterConfigsRequest) -> 
     alter(context, request, true).await
 }
 
-/// Changes single settings of topics.
+/// Changes single settings.
 pub(super) async fn change(
     context: &Context,
     request: IncrementalAlterConfigsRequest,
@@ -300,6 +332,10 @@ async fn alter(
             TOPIC if !resource_name.is_empty() => {
                 change_topic(context, &resource_name, configs, replaces, request.validate_only).await
             }
+            GROUP => {
+                let changes = changes_of_group(configs, replaces);
+                group_settings::alter(context, &resource_name, changes, request.validate_only).await
+            }
             BROKER
                 if configs.iter().all(|config| {
                     config.config_operation == UNSET || THROTTLES.contains(&config.name.as_str())
@@ -307,7 +343,7 @@ async fn alter(
             {
                 context.may(Operation::AlterConfigs, Resource::CLUSTER).map_err(Failure::from)
             }
-            _ => invalid("only topics have settings that can be changed while the server runs"),
+            _ => invalid("only topics and groups have settings that can be changed while the server runs"),
         };
         let (error_code, error_message) = Failure::fields(&changed);
         responses.push(AlterConfigsResourceResponse {
@@ -318,6 +354,25 @@ async fn alter(
         });
     }
     AlterConfigsResponse { throttle_time_ms: 0, responses }
+}
+
+fn changes_of_group(configs: Vec<AlterableConfig>, replaces: bool) -> Result<SettingChanges, Failure> {
+    let unnamed =
+        GROUP_SETTINGS.iter().filter(|_| replaces).map(|setting| Ok((setting.name.to_string(), None)));
+    let named = configs.into_iter().map(|AlterableConfig { name, config_operation, value }| {
+        match (config_operation, value) {
+            (UNSET, _) => Ok((name, None)),
+            (_, None) => Err(ErrorCode::INVALID_REQUEST.because(format!("{name:.200} has no value"))),
+            (SET, value) => Ok((name, value)),
+            (APPEND | SUBTRACT, _) => {
+                Err(ErrorCode::INVALID_CONFIG.because(format!("{name:.200} is no list")))
+            }
+            (other, _) => {
+                Err(ErrorCode::INVALID_REQUEST.because(format!("there is no operation {other} on settings")))
+            }
+        }
+    });
+    unnamed.chain(named).collect()
 }
 
 async fn change_topic(
