@@ -193,6 +193,10 @@ impl TopicSettings {
         self.text(REMOTE_ENABLE) == "true" && self.text(REMOTE_COPY_DISABLE) == "false"
     }
 
+    pub(crate) fn takes_dead_letters(&self) -> bool {
+        self.text(DEAD_LETTERS_ENABLE) == "true"
+    }
+
     /// Records wait no longer for enough others to fill a file.
     ///
     /// A node's own folder is lost with it, so small files there would save nothing. But a compaction waits for its upload.

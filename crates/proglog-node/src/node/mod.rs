@@ -87,7 +87,9 @@ pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
 #[cfg(test)]
 pub(crate) use rpc::messages::{ReadRequest, ReadResponse};
 pub use security::Authorizer;
-pub use share::{Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, ShareUsage, Turns};
+pub use share::{
+    Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, ShareUsage, Turns,
+};
 pub use stamp::STAMP_FILE;
 pub use tables::Tables;
 pub use transactions::{TRANSACTION_MS_MAX, Transactions};

@@ -17,6 +17,7 @@ mod liveness;
 mod machine;
 mod net;
 mod pipelining;
+mod queues;
 mod readiness;
 mod restore;
 mod retention;

@@ -13,6 +13,7 @@ use super::pace::Pace;
 use super::quota_state::Quotas;
 use super::request_audit::RequestAudit;
 use super::session::Session;
+use super::share_session::ShareSessions;
 use crate::observers::LogEventPublisher;
 
 /// What the functions for requests need.
@@ -41,6 +42,7 @@ pub(super) struct Context {
     pub(super) pace: Arc<Pace>,
     /// It closes when the last of them that was held back has begun.
     pub(super) held: Arc<Mutex<Option<oneshot::Receiver<()>>>>,
+    pub(super) share_sessions: Arc<ShareSessions>,
     /// When the connection began.
     pub(super) connected_at: tokio::time::Instant,
 }

@@ -37,6 +37,7 @@ mod registry;
 mod request_audit;
 mod routing;
 mod session;
+mod share_session;
 mod signers;
 
 pub use listener::{OtherDoors, Server, ServerOptions, start_server};

@@ -77,7 +77,12 @@ impl Batches {
         Ok(&segments[segments.partition_point(|segment| segment.offsets.end <= offset)..])
     }
 
-    async fn read(&self, partition: &Partition, offset: i64, isolation: Isolation) -> Result<Read, ShareError> {
+    async fn read(
+        &self,
+        partition: &Partition,
+        offset: i64,
+        isolation: Isolation,
+    ) -> Result<Read, ShareError> {
         let batches = partition.fetch_from_leader(offset, READ_BYTES, true, isolation).await?.batches;
         let (mut segments, mut next) = (Vec::new(), offset);
         for (header, batch) in each_verified(&batches) {
@@ -92,7 +97,8 @@ impl Batches {
             return Err(ShareError::NotLeader);
         }
         let bytes = batches.len() + size_of_val(&segments[..]);
-        let memory = Arc::clone(&self.memory).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).ok();
+        let memory =
+            Arc::clone(&self.memory).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).ok();
         Ok(Read { segments, isolation, memory })
     }
 

@@ -11,7 +11,8 @@ use bytes::{Bytes, BytesMut};
 use proglog_partition::partition::{Isolation, look_into};
 use proglog_replication::metrics::ShareEvent;
 use proglog_wire::batch::{
-    Batch, BatchBuilder, Compression, DECOMPRESSED_BYTES_MAX, NewRecord, Producer, Record, RecordHeader, each_verified,
+    Batch, BatchBuilder, Compression, DECOMPRESSED_BYTES_MAX, NewRecord, Producer, Record, RecordHeader,
+    each_verified,
 };
 use proglog_wire::threads::lock;
 
@@ -48,7 +49,8 @@ async fn keep_moving(partition: Arc<SharePartition>, replicas: Arc<Replicas>, ro
     let mut failures = 0;
     while partition.is_open() {
         let each = |range: StateRange| (range.first..range.end).map(move |offset| (offset, range));
-        let letters: BTreeMap<_, _> = lock(&partition.window).dead_letters().flat_map(each).take(LETTERS_AT_ONCE).collect();
+        let letters: BTreeMap<_, _> =
+            lock(&partition.window).dead_letters().flat_map(each).take(LETTERS_AT_ONCE).collect();
         if letters.is_empty() {
             break;
         }
@@ -57,7 +59,8 @@ async fn keep_moving(partition: Arc<SharePartition>, replicas: Arc<Replicas>, ro
             continue;
         };
         failures += 1;
-        let trouble = format!("the dead letters of share group {} wait, and hold it up: {cause}", partition.key.1);
+        let trouble =
+            format!("the dead letters of share group {} wait, and hold it up: {cause}", partition.key.1);
         if failures == QUIET_FAILURES {
             tracing::warn!("{trouble}");
         }
@@ -102,7 +105,8 @@ async fn move_some(
     if let Some(route) = replicas.meta.read(|state| route(state, partition))? {
         let mut batches = Bytes::new();
         if route.copies {
-            let read = partition.log.fetch_from_leader(moved[0], BYTES_AT_ONCE, true, Isolation::Uncommitted).await;
+            let read =
+                partition.log.fetch_from_leader(moved[0], BYTES_AT_ONCE, true, Isolation::Uncommitted).await;
             batches = read.map_err(|error| error.to_string())?.batches;
             let end = each_verified(&batches).last().map_or(i64::MAX, |(header, _)| header.next_offset());
             letters.retain(|offset, _| *offset < end);
@@ -110,7 +114,10 @@ async fn move_some(
         let ((topic, number), now) = (route.target.clone(), now_ms(&replicas.env));
         let (batch, count) = look_into(move || encode(&route, &letters, &batches, now)).await;
         let batch = batch.ok_or_else(|| format!("max.message.bytes of topic {topic} is too small"))?;
-        router.append_at_leader(&topic, number as i32, batch).await.map_err(|error| format!("topic {topic}: {error}"))?;
+        router
+            .append_at_leader(&topic, number as i32, batch)
+            .await
+            .map_err(|error| format!("topic {topic}: {error}"))?;
         moved.truncate(count);
         replicas.metrics.share_records[ShareEvent::DeadLettered as usize].inc_by(count as u64);
     }
@@ -121,7 +128,12 @@ async fn move_some(
 
 /// A batch with the first of the letters, and how many they are. A record that is gone, unreadable or too large has a letter without
 /// a copy.
-fn encode(route: &Route, letters: &BTreeMap<i64, StateRange>, batches: &[u8], now: i64) -> (Option<BytesMut>, usize) {
+fn encode(
+    route: &Route,
+    letters: &BTreeMap<i64, StateRange>,
+    batches: &[u8],
+    now: i64,
+) -> (Option<BytesMut>, usize) {
     let mut builder = BatchBuilder::new(Compression::None, route.batch_bytes_max);
     let (mut letters, mut buffer) = (letters.iter().peekable(), Vec::new());
     let mut add = |offset: i64, range: &StateRange, original: Option<&Record<'_>>| {
@@ -170,9 +182,11 @@ fn push(
         ("__dlq.errors.delivery.count", range.deliveries.to_string()),
         ("__dlq.errors.message", message.to_string()),
     ];
-    let origin = origin.iter().map(|(key, value)| RecordHeader { key: key.as_bytes(), value: Some(value.as_bytes()) });
+    let origin =
+        origin.iter().map(|(key, value)| RecordHeader { key: key.as_bytes(), value: Some(value.as_bytes()) });
     // The origin comes last, which is where clients look if the record is a dead letter already.
-    let headers: Vec<_> = original.into_iter().flat_map(|record| record.headers.clone()).chain(origin).collect();
+    let headers: Vec<_> =
+        original.into_iter().flat_map(|record| record.headers.clone()).chain(origin).collect();
     let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
     builder.push(&NewRecord { timestamp, key, value, headers: &headers }).is_ok()
 }

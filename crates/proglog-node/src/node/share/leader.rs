@@ -19,7 +19,8 @@ use super::error::ShareError;
 use super::partition::{Key, SharePartition, Unsaved};
 use super::window::{Rules, Window};
 use crate::meta::{
-    GROUP_LEVEL, MetaError, MetaState, OffsetReset, Place, ShareAnswer, ShareBudgets, ShareChange, ShareSave, ShareState,
+    GROUP_LEVEL, MetaError, MetaState, OffsetReset, Place, ShareAnswer, ShareBudgets, ShareChange, ShareSave,
+    ShareState,
 };
 use crate::node::clock::now_ms;
 use crate::node::replicas::Replicas;
@@ -97,7 +98,8 @@ impl SharePartitions {
         let budgets = *lock(&self.budgets);
         stuck.or_else(|| {
             (budgets.has_too_many_partitions || budgets.has_too_many_ranges).then(|| {
-                "share groups have used up their room in the metadata log: delete those that are not used".to_string()
+                "share groups have used up their room in the metadata log: delete those that are not used"
+                    .to_string()
             })
         })
     }
@@ -110,7 +112,8 @@ impl SharePartitions {
     pub(super) fn refresh(&self, partition: &SharePartition) -> bool {
         let (place, group) = &partition.key;
         let rules = self.replicas.meta.read(|state| {
-            (state.share_partition(group, *place)?.owner == Some(partition.owner)).then(|| rules_of(state, group))
+            (state.share_partition(group, *place)?.owner == Some(partition.owner))
+                .then(|| rules_of(state, group))
         });
         let Some(rules) = rules.filter(|_| partition.is_open()) else {
             partition.close();
@@ -128,7 +131,8 @@ impl SharePartitions {
 
     pub(super) fn has_started(&self, (place, group): &Key) -> bool {
         self.replicas.meta.read(|state| {
-            state.is_share_group(group) && state.group(group).is_some_and(|group| group.offsets.contains_key(place))
+            state.is_share_group(group)
+                && state.group(group).is_some_and(|group| group.offsets.contains_key(place))
         })
     }
 
@@ -145,7 +149,8 @@ impl SharePartitions {
         }
         let log = self.replicas.partition_of(*topic, *number)?;
         let term = log.group().leading_term().map_err(|_| ShareError::NotLeader)?;
-        let start_offset = if self.has_started(key) { None } else { Some(self.first_offset(&log, group).await?) };
+        let start_offset =
+            if self.has_started(key) { None } else { Some(self.first_offset(&log, group).await?) };
         let (owner, mut state) = self.take(key, start_offset).await?;
         // Only now: a leader of a later term takes the state after this.
         log.group().confirm_lead().await.map_err(|_| ShareError::NotLeader)?;
@@ -191,14 +196,19 @@ impl SharePartitions {
             OffsetReset::Earliest => log.start_offset(),
             OffsetReset::Latest => end,
             OffsetReset::ByDuration(age) => {
-                let since = now_ms(&self.replicas.env).saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX));
+                let since =
+                    now_ms(&self.replicas.env).saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX));
                 log.find_time(since.max(0)).await.map_err(FetchError::Read)?.map_or(end, |found| found.offset)
             }
         })
     }
 
     /// Makes this node the owner, and returns its number with the state.
-    async fn take(&self, (place, group): &Key, start_offset: Option<i64>) -> Result<(u64, ShareState), ShareError> {
+    async fn take(
+        &self,
+        (place, group): &Key,
+        start_offset: Option<i64>,
+    ) -> Result<(u64, ShareState), ShareError> {
         let Replicas { meta, env, .. } = &*self.replicas;
         if meta.read(MetaState::level) < GROUP_LEVEL {
             return Err(ShareError::Level);
@@ -207,7 +217,13 @@ impl SharePartitions {
             return Err(ShareError::Full);
         }
         let owner = env.runtime.random();
-        let take = ShareChange::Take { group: group.to_string(), place: *place, owner, start_offset, now_ms: now_ms(env) };
+        let take = ShareChange::Take {
+            group: group.to_string(),
+            place: *place,
+            owner,
+            start_offset,
+            now_ms: now_ms(env),
+        };
         match meta.change(&take).await {
             Ok(ShareAnswer::Taken(state)) => Ok((owner, state)),
             Ok(ShareAnswer::NotShareGroup) => Err(ShareError::NotShareGroup),
@@ -223,7 +239,11 @@ impl SharePartitions {
             let keys = std::mem::take(&mut *lock(&self.unsaved.keys));
             let partitions: Vec<_> = {
                 let open = lock(&self.open);
-                keys.iter().filter_map(|key| open.get(key)).filter(|it| it.saved.borrow().is_some()).cloned().collect()
+                keys.iter()
+                    .filter_map(|key| open.get(key))
+                    .filter(|it| it.saved.borrow().is_some())
+                    .cloned()
+                    .collect()
             };
             self.save(partitions).await;
         }
@@ -236,7 +256,13 @@ impl SharePartitions {
             let (number, owner) = (window.version(), partition.owner);
             let is_unsaved = partition.saved.borrow().is_some_and(|saved| saved < number);
             if is_unsaved {
-                saves.push(ShareSave { group: group.to_string(), place: *place, owner, number, state: window.durable() });
+                saves.push(ShareSave {
+                    group: group.to_string(),
+                    place: *place,
+                    owner,
+                    number,
+                    state: window.durable(),
+                });
                 versions.push(number);
             }
             is_unsaved
@@ -244,10 +270,18 @@ impl SharePartitions {
         if saves.is_empty() {
             return;
         }
-        let counted = match self.replicas.meta.change(&ShareChange::Save { saves, now_ms: now_ms(&self.replicas.env) }).await {
+        let counted = match self
+            .replicas
+            .meta
+            .change(&ShareChange::Save { saves, now_ms: now_ms(&self.replicas.env) })
+            .await
+        {
             Ok(ShareAnswer::Saved(counted)) => counted,
             failed => {
-                tracing::warn!(?failed, "acknowledgements were not saved, so their records may be delivered again");
+                tracing::warn!(
+                    ?failed,
+                    "acknowledgements were not saved, so their records may be delivered again"
+                );
                 Vec::new()
             }
         };
@@ -288,7 +322,10 @@ impl SharePartitions {
         }
         dead_letters::start_moving(partition, &self.replicas, &self.router);
         // The map and this sweep have it. A session has it as long as it has locks.
-        if idle > WINDOW_IDLE && Arc::strong_count(partition) == 2 && *partition.saved.borrow() == Some(version) {
+        if idle > WINDOW_IDLE
+            && Arc::strong_count(partition) == 2
+            && *partition.saved.borrow() == Some(version)
+        {
             partition.close();
         }
     }
@@ -298,7 +335,8 @@ impl SharePartitions {
         loop {
             sleep(SURVEY_EVERY).await;
             let (budgets, keys): (_, Vec<Key>) = self.replicas.meta.read(|state| {
-                let keys = state.share_partitions_with_dead_letters().map(|(group, place)| (place, group.into()));
+                let keys =
+                    state.share_partitions_with_dead_letters().map(|(group, place)| (place, group.into()));
                 (state.share_budgets(), keys.collect())
             });
             *lock(&self.budgets) = budgets;

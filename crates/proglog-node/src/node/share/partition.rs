@@ -75,7 +75,9 @@ impl SharePartition {
         if after != before {
             self.changed.notify_waiters();
         }
-        for (counter, records) in self.metrics.share_records.iter().zip(events).filter(|(_, records)| *records > 0) {
+        for (counter, records) in
+            self.metrics.share_records.iter().zip(events).filter(|(_, records)| *records > 0)
+        {
             counter.inc_by(records);
         }
         self.redeliveries.fetch_add(events[ShareEvent::Redelivered as usize], Ordering::Relaxed);
@@ -102,7 +104,9 @@ impl SharePartition {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.saved.borrow().is_some() && !self.log.is_stopped() && self.log.group().leading_term() == Ok(self.term)
+        self.saved.borrow().is_some()
+            && !self.log.is_stopped()
+            && self.log.group().leading_term() == Ok(self.term)
     }
 
     /// Makes sure that no other node has led the partition since this one took the window.
@@ -184,7 +188,13 @@ impl SharePartition {
     }
 }
 
-fn acquire(window: &mut Window, segments: &[Segment], worker: &Worker, demand: &mut Demand, delivery: &mut Delivery) {
+fn acquire(
+    window: &mut Window,
+    segments: &[Segment],
+    worker: &Worker,
+    demand: &mut Demand,
+    delivery: &mut Delivery,
+) {
     let now = Instant::now();
     for Segment { offsets, batch } in segments {
         let Some(next) = window.next_available(offsets.start) else { return };

@@ -39,7 +39,10 @@ impl ShareSession {
         ShareSession {
             leader: Arc::clone(leader),
             group: group.into(),
-            worker: Worker { member: member.into(), session: leader.next_session.fetch_add(1, Ordering::Relaxed) },
+            worker: Worker {
+                member: member.into(),
+                session: leader.next_session.fetch_add(1, Ordering::Relaxed),
+            },
             partitions: BTreeMap::new(),
             confirmed: BTreeSet::new(),
             wanted: Vec::new(),
@@ -53,14 +56,19 @@ impl ShareSession {
         &mut self,
         acknowledgements: &[(Place, Vec<(Range<i64>, Acknowledgement)>)],
     ) -> Vec<Result<(), ShareError>> {
-        let outcomes = join_all(acknowledgements.iter().map(|(place, list)| self.acknowledge(*place, list))).await;
+        let outcomes =
+            join_all(acknowledgements.iter().map(|(place, list)| self.acknowledge(*place, list))).await;
         let saved = acknowledgements.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         self.confirmed = saved.map(|((place, _), _)| *place).collect();
         outcomes.into_iter().map(|outcome| outcome.map(drop)).collect()
     }
 
     /// Returns whether it took a save of its own.
-    async fn acknowledge(&self, place: Place, list: &[(Range<i64>, Acknowledgement)]) -> Result<bool, ShareError> {
+    async fn acknowledge(
+        &self,
+        place: Place,
+        list: &[(Range<i64>, Acknowledgement)],
+    ) -> Result<bool, ShareError> {
         let key = (place, Arc::clone(&self.group));
         if !self.partitions.contains_key(&place) && !self.leader.has_started(&key) {
             return Err(ShareError::NotLocked);
@@ -126,7 +134,11 @@ impl ShareSession {
     }
 
     /// Acquires records, first where the fetch has its turn, and then wherever there are more.
-    pub async fn deliver(&mut self, turns: Turns, demand: &mut Demand) -> Vec<(Place, Result<Delivery, ShareError>)> {
+    pub async fn deliver(
+        &mut self,
+        turns: Turns,
+        demand: &mut Demand,
+    ) -> Vec<(Place, Result<Delivery, ShareError>)> {
         let first = turns.0.first().map(|(partition, _)| partition.key.0);
         let (mut turns, mut delivered) = (turns.0, Vec::new());
         let mut others = self.wanted.iter().filter(|partition| Some(partition.key.0) != first);

@@ -74,9 +74,15 @@ pub(super) struct Worker {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    Locked { worker: Worker, until: Instant },
+    Locked {
+        worker: Worker,
+        until: Instant,
+    },
     /// `version` is that of the change, until it is saved, and then 0.
-    Unlocked { state: RecordState, version: u64 },
+    Unlocked {
+        state: RecordState,
+        version: u64,
+    },
 }
 
 const AVAILABLE: State = State::Unlocked { state: RecordState::Available, version: 0 };
@@ -206,7 +212,9 @@ impl Window {
         {
             let (mut end, deliveries) = match self.spans.get(self.index_of(first)) {
                 Some(span) => (span.end, span.deliveries),
-                None => (first.saturating_add(self.room() + if demand.is_strict { 0 } else { OVERSHOOT_MAX }), 0),
+                None => {
+                    (first.saturating_add(self.room() + if demand.is_strict { 0 } else { OVERSHOOT_MAX }), 0)
+                }
             };
             end = end.min(batch.end);
             if demand.is_strict {
@@ -225,10 +233,14 @@ impl Window {
             let delivery_count = deliveries.saturating_add(1);
             match first == self.end {
                 true => self.extend(end, lock, delivery_count),
-                false => self.update(first..end, |span| (span.state, span.deliveries) = (lock.clone(), delivery_count)),
+                false => self.update(first..end, |span| {
+                    (span.state, span.deliveries) = (lock.clone(), delivery_count)
+                }),
             }
             match acquired.last_mut() {
-                Some(last) if (last.offsets.end, last.delivery_count) == (first, delivery_count) => last.offsets.end = end,
+                Some(last) if (last.offsets.end, last.delivery_count) == (first, delivery_count) => {
+                    last.offsets.end = end
+                }
                 _ => acquired.push(Acquired { offsets: first..end, delivery_count }),
             }
             let event = if deliveries == 0 { ShareEvent::Delivered } else { ShareEvent::Redelivered };
@@ -265,16 +277,22 @@ impl Window {
     ) -> Result<(), ShareError> {
         self.expire(now);
         for (offsets, kind) in acknowledgements.iter().filter(|(offsets, _)| offsets.end > self.start) {
-            let mut spans = self.spans[self.index_of(offsets.start)..].iter().take_while(|span| span.first < offsets.end);
+            let mut spans =
+                self.spans[self.index_of(offsets.start)..].iter().take_while(|span| span.first < offsets.end);
             if offsets.end > self.end {
-                return Err(if self.spans.is_empty() { ShareError::NotLocked } else { ShareError::NeverAcquired });
+                return Err(if self.spans.is_empty() {
+                    ShareError::NotLocked
+                } else {
+                    ShareError::NeverAcquired
+                });
             } else if !spans.all(|span| span.is_locked_to(|worker| *worker.member == *member)) {
                 return Err(ShareError::NotLocked);
             } else if *kind == Acknowledgement::Renew && !self.rules.allows_renewal {
                 return Err(ShareError::RenewalDisabled);
             }
         }
-        let (rules, version, mut events, mut has_changed) = (self.rules, self.version + 1, self.events, false);
+        let (rules, version, mut events, mut has_changed) =
+            (self.rules, self.version + 1, self.events, false);
         for (offsets, kind) in acknowledgements {
             self.update(offsets.clone(), |span| {
                 let event = match kind {
@@ -372,7 +390,9 @@ impl Window {
     fn update(&mut self, offsets: Range<i64>, change: impl FnMut(&mut Span)) {
         let [first, end] = [offsets.start, offsets.end].map(|offset| {
             let index = self.index_of(offset);
-            let Some(span) = self.spans.get_mut(index).filter(|span| span.first < offset) else { return index };
+            let Some(span) = self.spans.get_mut(index).filter(|span| span.first < offset) else {
+                return index;
+            };
             let before = Span { end: offset, ..span.clone() };
             span.first = offset;
             self.spans.insert(index, before);
@@ -393,7 +413,10 @@ impl Window {
         if self.spans.first().is_some_and(|span| span.state == FINISHED) {
             self.start = self.spans.remove(0).end;
         }
-        let covered = self.spans.iter().try_fold(self.start, |at, span| (span.first == at && at < span.end).then_some(span.end));
+        let covered = self
+            .spans
+            .iter()
+            .try_fold(self.start, |at, span| (span.first == at && at < span.end).then_some(span.end));
         assert_eq!(covered, Some(self.end), "the spans cover the window");
     }
 }

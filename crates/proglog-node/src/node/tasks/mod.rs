@@ -74,7 +74,12 @@ pub(super) fn start(
     router: &Arc<Router>,
     authorizer: &Arc<Authorizer>,
     admin: &Arc<Admin>,
-    (groups, transactions, tables, share): (&Arc<Coordinator>, &Arc<Transactions>, &Arc<Tables>, &Arc<SharePartitions>),
+    (groups, transactions, tables, share): (
+        &Arc<Coordinator>,
+        &Arc<Transactions>,
+        &Arc<Tables>,
+        &Arc<SharePartitions>,
+    ),
     scrub_days: u32,
     cluster: Option<ClusterOptions>,
 ) -> Tasks {
@@ -96,6 +101,7 @@ pub(super) fn start(
     tasks.spawn("share saves", share.clone().keep_saving());
     tasks.spawn("record locks", share.clone().keep_sweeping());
     tasks.spawn("share survey", share.clone().keep_surveying());
+    tasks.spawn("share group sessions", sessions::keep_ending_in_share_groups(groups.clone()));
     tasks.spawn("dormant partitions", waking::keep_waking(replicas.clone()));
     tasks.spawn("offsets topic", offsets_topic::keep_showing(replicas.clone()));
     tasks.spawn("health", health::keep_watching(admin.clone()));

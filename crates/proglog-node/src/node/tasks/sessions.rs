@@ -11,6 +11,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(super) async fn keep_ending(groups: Arc<Coordinator>, admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        groups.end_sessions(Duration::from_millis(admin.defaults().consumer_session_ms as u64)).await;
+        groups.end_sessions(admin.defaults().consumer_session()).await;
+    }
+}
+
+/// The same for share groups. It is a task of its own, so that thousands of them hold up no consumer group.
+pub(super) async fn keep_ending_in_share_groups(groups: Arc<Coordinator>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        groups.end_share_sessions().await;
     }
 }

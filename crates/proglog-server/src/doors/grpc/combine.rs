@@ -230,6 +230,7 @@ mod tests {
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),
+            share_sessions: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             observers: crate::observers::LogEventPublisher::new(Arc::clone(&node)),
             node: Arc::clone(&node),

@@ -85,6 +85,7 @@ pub(in crate::doors) async fn serve(
     let (begun, answers) = mpsc::channel(ON_THEIR_WAY_MAX);
     context.budget = context.budget.for_connection();
     let budget = context.budget.clone();
+    let share_sessions = Arc::clone(&context.share_sessions);
     let requests = Requests { reader, inbox: BytesMut::new(), acting: None };
     let metrics = Arc::clone(context.node.metrics());
     let writing = write_answers(writer, answers, &budget, &metrics);
@@ -93,6 +94,7 @@ pub(in crate::doors) async fn serve(
         written = &mut writing => return written.inspect_err(|ended| ended.count(&metrics)),
         read = read_requests(context, seat, requests, begun) => read,
     };
+    share_sessions.close();
     // Also if a later request was none: who does not hear of a batch sends it again.
     let written = timeout(LAST_ANSWERS_TIME, writing).await.unwrap_or(Err(Ended::Slow));
     read.and(written).inspect_err(|ended| ended.count(&metrics))

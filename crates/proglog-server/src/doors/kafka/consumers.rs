@@ -105,7 +105,12 @@ async fn hear(
             .map(|DescribedPartitions { topic_id, partitions, .. }| OwnedPartitions { topic_id, partitions });
         Box::new(Assignment { topic_partitions: owned.collect() })
     });
-    let heartbeat_interval_ms = match context.node.admin().defaults().consumer_heartbeat_ms() {
+    let session = context.node.admin().defaults().consumer_session();
+    let interval = context
+        .node
+        .meta()
+        .read(|state| state.group_settings(&request.group_id).consumer_heartbeat_interval(session));
+    let heartbeat_interval_ms = match interval.as_millis() as i32 {
         _ if heard.epoch < JOINS => 0,
         usual if heard.is_waiting => usual.min(WAITING_INTERVAL_MS),
         usual => usual,
@@ -152,6 +157,7 @@ pub(super) async fn describe(
 fn described(context: &Context, id: &str) -> Result<DescribedGroup, Failure> {
     context.may(Action::Describe, Resource::group(id))?;
     context.node.meta().coordinating_term().ok_or(ErrorCode::NOT_COORDINATOR)?;
+    context.node.groups().check_not_share(id)?;
     let group = context.node.meta().read(|state| state.assigned_groups().get(id).cloned());
     let group = group.ok_or_else(|| {
         ErrorCode::GROUP_ID_NOT_FOUND.because("the group does not exist, or uses the classic protocol")

@@ -13,12 +13,26 @@ use super::Context;
 const IN_PRODUCE: i16 = 10;
 const IN_FETCH: i16 = 16;
 
-struct Hints<'a> {
+pub(super) struct Hints<'a> {
     context: &'a Context,
     leaders: BTreeSet<i32>,
 }
 
-impl Hints<'_> {
+impl<'a> Hints<'a> {
+    pub(super) fn new(context: &'a Context) -> Hints<'a> {
+        Hints { context, leaders: BTreeSet::new() }
+    }
+
+    /// The field of a share response with these error codes, which is never null.
+    pub(super) fn share_leader(&mut self, codes: &[i16], topic: u128, index: i32) -> LeaderIdAndEpoch {
+        let (context, code) = (self.context, ErrorCode::NOT_LEADER_OR_FOLLOWER.0);
+        if !codes.contains(&code) {
+            return LeaderIdAndEpoch::default();
+        }
+        let leader = self.leader(code, || context.topic_name(topic).ok(), index);
+        leader.unwrap_or(LeaderIdAndEpoch { leader_id: -1, leader_epoch: -1 })
+    }
+
     fn leader(
         &mut self,
         code: i16,
@@ -39,7 +53,7 @@ impl Hints<'_> {
         Some(LeaderIdAndEpoch { leader_id: leader as i32, leader_epoch: term as i32 })
     }
 
-    fn endpoints(self) -> Option<Vec<MetadataResponseBroker>> {
+    pub(super) fn endpoints(self) -> Option<Vec<MetadataResponseBroker>> {
         self.leaders.first()?;
         Some(
             self.context
@@ -52,7 +66,7 @@ impl Hints<'_> {
 }
 
 pub(super) fn for_producer(context: &Context, version: i16, response: &mut ProduceResponse) {
-    let mut hints = Hints { context, leaders: BTreeSet::new() };
+    let mut hints = Hints::new(context);
     for topic in response.responses.iter_mut().filter(|_| version >= IN_PRODUCE) {
         for one in &mut topic.partition_responses {
             one.current_leader = hints.leader(one.error_code, || Some(topic.name.clone()), one.index);
@@ -62,7 +76,7 @@ pub(super) fn for_producer(context: &Context, version: i16, response: &mut Produ
 }
 
 pub(super) fn for_consumer(context: &Context, version: i16, response: &mut FetchResponse) {
-    let mut hints = Hints { context, leaders: BTreeSet::new() };
+    let mut hints = Hints::new(context);
     for topic in response.responses.iter_mut().filter(|_| version >= IN_FETCH) {
         for one in topic.partitions.iter_mut().filter(|one| one.error_code != ErrorCode::NONE.0) {
             one.current_leader =

@@ -90,6 +90,7 @@ async fn serve_link(link: &Link, socket: TcpStream) {
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),
+            share_sessions: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             ..doors.context.clone()
         };

@@ -167,6 +167,7 @@ impl Server {
             session: Arc::default(),
             pace: Arc::default(),
             held: Arc::default(),
+            share_sessions: Arc::default(),
             connected_at: tokio::time::Instant::now(),
             observers: options.observers.unwrap_or_else(|| LogEventPublisher::new(Arc::clone(&node))),
             node,

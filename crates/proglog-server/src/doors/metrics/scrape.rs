@@ -9,7 +9,7 @@ use proglog_kafka::protocol::ErrorCode;
 use proglog_node::api::{Histogram, NodeFigures, ObserverInfo, ObserverState, TableInfo};
 use proglog_node::meta::QuotaKey;
 use proglog_node::node::PartitionFigures;
-use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, Door, RefusedConnections};
+use proglog_replication::metrics::{BOUNDS_US, CompactionMetrics, Door, RefusedConnections, ShareEvent};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet, text,
@@ -53,6 +53,7 @@ impl Collector for Scrape {
         self.transactions(out)?;
         self.health(out)?;
         self.compaction(out)?;
+        self.share_records(out)?;
         self.observers(out)?;
         self.store(out)?;
         self.tables(out)?;
@@ -283,6 +284,13 @@ impl Scrape {
         out.one("proglog_compaction_passes", "Completed compaction runs.", passes.clone())?;
         out.one("proglog_compaction_failures", "Failed compaction runs.", failures.clone())?;
         out.one("proglog_compaction_read_bytes", "Bytes read by compaction.", read_bytes.clone())
+    }
+
+    fn share_records(&self, out: &mut Out) -> fmt::Result {
+        let counters = &self.context.node.metrics().share_records;
+        let counts =
+            ShareEvent::ALL.map(|(event, name)| ([("event", name)], counters[event as usize].clone()));
+        out.many("proglog_share_records", "Records of share groups, by what has happened to them.", counts)
     }
 
     fn observers(&self, out: &mut Out) -> fmt::Result {

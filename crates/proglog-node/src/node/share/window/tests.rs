@@ -18,7 +18,13 @@ fn worker(session: u64) -> Worker {
 }
 
 /// A fetch from a log with batches of 10 records.
-fn fetch(window: &mut Window, session: u64, records: i64, is_strict: bool, now: Instant) -> Vec<(Range<i64>, i16)> {
+fn fetch(
+    window: &mut Window,
+    session: u64,
+    records: i64,
+    is_strict: bool,
+    now: Instant,
+) -> Vec<(Range<i64>, i16)> {
     let (mut demand, mut acquired) = (Demand { records, bytes: 0, is_strict, has_batch: false }, Vec::new());
     let mut from = 0;
     while let Some(next) = window.next_available(from).filter(|_| !demand.is_met()) {
@@ -47,7 +53,8 @@ fn a_batch_is_acquired_whole_unless_the_limit_is_strict() {
 
 #[test]
 fn a_released_record_comes_first_once_it_is_saved_and_alone_for_its_last_try() {
-    let (window, now) = (&mut Window::new(&ShareState::default(), Rules { max_locks: 10, ..RULES }), Instant::now());
+    let (window, now) =
+        (&mut Window::new(&ShareState::default(), Rules { max_locks: 10, ..RULES }), Instant::now());
     for count in 1..5 {
         assert_eq!(fetch(window, 1, 10, false, now), [(0..10, count)]);
         window.release_session(1);
@@ -97,7 +104,8 @@ fn each_record_has_one_worker_and_ends_within_its_deliveries() {
     for seed in 0..200 {
         let (mut choices, now) = (Choices::new(seed), Instant::now());
         let rules = Rules { has_dead_letters: seed % 2 == 0, ..RULES };
-        let (mut window, mut model) = (Window::new(&ShareState::default(), rules), vec![Model::default(); 20_000]);
+        let (mut window, mut model) =
+            (Window::new(&ShareState::default(), rules), vec![Model::default(); 20_000]);
         let fail = |one: &mut Model| {
             (one.locked_to, one.failed_deliveries) = (None, one.failed_deliveries + 1);
             one.is_done = one.failed_deliveries == RULES.delivery_limit;
@@ -108,7 +116,9 @@ fn each_record_has_one_worker_and_ends_within_its_deliveries() {
             let indexes = offsets.start as usize..offsets.end as usize;
             match choices.below(12) {
                 0..=2 => {
-                    for (offsets, count) in fetch(&mut window, session, 1 + choices.below(20) as i64, seed % 3 == 0, now) {
+                    for (offsets, count) in
+                        fetch(&mut window, session, 1 + choices.below(20) as i64, seed % 3 == 0, now)
+                    {
                         for one in &mut model[offsets.start as usize..offsets.end as usize] {
                             assert_eq!((one.locked_to, one.is_done), (None, false), "seed {seed}");
                             assert_eq!(count, one.failed_deliveries + 1, "seed {seed}");
@@ -128,7 +138,10 @@ fn each_record_has_one_worker_and_ends_within_its_deliveries() {
                 }
                 8 => {
                     window.release_session(session);
-                    model[..window.end as usize].iter_mut().filter(|one| one.locked_to == Some(session)).for_each(fail);
+                    model[..window.end as usize]
+                        .iter_mut()
+                        .filter(|one| one.locked_to == Some(session))
+                        .for_each(fail);
                 }
                 9 if choices.below(4) == 0 => {
                     model[..window.end as usize].iter_mut().for_each(|one| one.locked_to = None);
@@ -136,7 +149,10 @@ fn each_record_has_one_worker_and_ends_within_its_deliveries() {
                 }
                 10 => {
                     let letters: Vec<_> = window.dead_letters().map(|it| it.first..it.end).collect();
-                    assert!(letters.iter().cloned().flatten().all(|at| model[at as usize].is_done), "seed {seed}");
+                    assert!(
+                        letters.iter().cloned().flatten().all(|at| model[at as usize].is_done),
+                        "seed {seed}"
+                    );
                     window.finish_dead_letters(letters);
                 }
                 _ => save(&mut window),
