@@ -6,6 +6,7 @@ mod dormant;
 mod groups;
 mod idempotence;
 pub(crate) mod operators;
+mod queues;
 mod quotas;
 mod records;
 pub(crate) mod restore;
