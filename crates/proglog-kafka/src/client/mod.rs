@@ -30,6 +30,7 @@ mod consumer;
 mod member;
 mod producer;
 mod security;
+mod share_consumer;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -58,6 +59,8 @@ pub use producer::partition_for_key;
 pub use producer::{Place, Producer, ProducerOptions};
 pub use proglog_wire::start::Start;
 pub use security::{Credentials, Security};
+#[doc(hidden)]
+pub use share_consumer::{LockedRecords, ShareConsumer};
 
 /// What the client calls itself.
 const CLIENT_ID: &str = "proglog";

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use lsfs_terminal::escape::shown;
 use lsfs_terminal::output::{self, CANNOT_WRITE, Output};
 use lsfs_terminal::stop::StopRequest;
-use proglog_kafka::client::{Consumer, FetchedRecord, Start};
+use proglog_kafka::client::{Consumer, FetchedRecord, ShareConsumer, Start};
 use proglog_node::node::DEFAULT_TOPIC;
 use proglog_partition::tier::Tier;
 use proglog_server::filter::{Filter, FilterFault};
@@ -29,6 +29,9 @@ use super::{ServerArg, runtime, stopped, unless_stopped};
 ///
 /// With --group, the members of the group share the partitions, resume at the committed offsets, and commit what they have printed.
 /// A member that is killed is replaced after 10 seconds, and its last records may be printed twice.
+///
+/// With --queue, any number of workers share the records, in no order. The command accepts each record once it is printed, and ends
+/// when no record is available. A new queue starts at the end of the topic, unless its share.auto.offset.reset says otherwise.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -40,7 +43,8 @@ Examples:
   proglog consume orders refunds --format '{topic}\\t{value}\\n'
   proglog consume access --partition 2 --from -1
   proglog consume --from-store s3://logs access --from 7d
-  proglog consume access --group report --format '{offset}\\t{value}\\n'")]
+  proglog consume access --group report --format '{offset}\\t{value}\\n'
+  proglog consume jobs --queue workers --follow")]
 pub struct ConsumeArgs {
     /// The topics to read
     #[arg(id = "topic", value_name = "TOPIC", default_value = DEFAULT_TOPIC, value_delimiter = ',', value_parser = topic_name)]
@@ -68,6 +72,9 @@ pub struct ConsumeArgs {
     /// Read as a member of this consumer group
     #[arg(long, short, value_name = "GROUP")]
     group: Option<String>,
+    /// Read as a worker of this queue, which is a share group
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["group", "from", "until", "filter", "partition", "from_store"])]
+    queue: Option<String>,
     /// The output template: {value}, {key}, {topic}, {partition}, {offset}, {timestamp}, {headers}, and escapes such as \n, \t and \x1f
     #[arg(long, value_name = "TEMPLATE", default_value = "{value}\\n")]
     format: Template,
@@ -223,13 +230,19 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         return runtime
             .block_on(unless_stopped(&stop, print_stored(args, &topics, tier, &mut output, &stop)));
     }
-    if args.group.is_some() {
+    if args.group.is_some() || args.queue.is_some() {
         args.server.announce_change()?;
     }
     runtime.block_on(unless_stopped(&stop, async {
         let mut client = args.server.client().await?;
         if args.follow {
             client = client.with_patience(Duration::MAX);
+        }
+        if let Some(queue) = &args.queue {
+            let mut worker = ShareConsumer::join(client, queue, &topics, args.follow).await?;
+            let printed = print_queue(args, &topics, &mut worker, &mut output, &stop).await;
+            let closed = worker.close().await;
+            return printed.and(closed.map_err(Into::into));
         }
         let mut until = TopicOffsets::new();
         for topic in &topics {
@@ -256,6 +269,39 @@ pub(super) fn run(args: &ConsumeArgs) -> anyhow::Result<()> {
         }
         Ok(consumer.close().await?)
     }))
+}
+
+/// Accepts records only after they were flushed. After an error, the caller releases them.
+async fn print_queue(
+    args: &ConsumeArgs,
+    topics: &[&str],
+    worker: &mut ShareConsumer,
+    output: &mut Output,
+    stop: &StopRequest,
+) -> anyhow::Result<()> {
+    for topic in worker.new_topics().await? {
+        tracing::warn!(
+            "the queue is new to {topic}, and by default skips the records that are there; `group reset` moves its start"
+        );
+    }
+    let schemas = Origin::Server(Box::new(args.server.clone()));
+    let mut printer = Printer::begin(args, topics, TopicOffsets::new(), schemas, output)?;
+    // A fetch is short, and is not cancelled: its records would use up a delivery.
+    while printer.left > 0 && !stop.is_made() {
+        let mut locked = worker.fetch(printer.left).await?;
+        let mut records = locked.take();
+        records.truncate(usize::try_from(printer.left).unwrap_or(usize::MAX));
+        let (printed, is_last) = (records.len(), locked.is_drained() && !args.follow);
+        printer.decoding.note_fetch();
+        records.into_iter().try_for_each(|(topic, record)| printer.print(topic, record, output))?;
+        output.flush().context(CANNOT_WRITE)?;
+        worker.acknowledge(locked, printed).await?;
+        // Nor does it take more records for a reader that has gone.
+        if is_last || !output::sleep_while_read(output, stop, Duration::ZERO)? {
+            break;
+        }
+    }
+    Ok(())
 }
 
 async fn print_stored(
