@@ -1,4 +1,4 @@
-// Consumer groups: their lag, in time first, and their members.
+// Consumer groups and queues: their lag, in time first, and their members.
 
 import { h } from './dom.js'
 import { action } from './form.js'
@@ -12,6 +12,10 @@ const ROWS = 50, PARTITION_ROWS = 50
 const TRENDS = { growing: 'losing ground', shrinking: 'catching up', steady: 'steady' }
 
 const isAlarm = lag => lag.is_alarm
+/** Only a share group has records in flight. */
+const isQueue = lag => lag.in_flight !== undefined
+const QUEUE_COLUMNS = [['in flight', 'n'], ['redeliveries', 'n more']]
+const queueCells = (one, missing) => isQueue(one) ? [spaced(one.in_flight), spaced(one.redeliveries)] : [missing, missing]
 /** A sum without the partitions whose leaders are unreachable is only a lower bound. */
 const atLeast = (lag, text) => lag.unknown === 0 ? text : lag.records ? `≥ ${text}` : '?'
 const timeOf = lag => h('span', { class: isAlarm(lag) && 'alarm', title: lag.unknown > 0 && `The lag of ${plural(lag.unknown, 'partition')} is unknown` },
@@ -24,10 +28,13 @@ function directionOf(lag) {
 }
 
 export function lagTable(lags, isNarrow) {
+  const hasQueues = !isNarrow && lags.some(isQueue)
   const row = lag => [`${lag.group} ${lag.topic}`,
     h('a', { href: link(['groups', lag.group]) }, visible(lag.group)), h('a.soft', { href: link(['topics', lag.topic]) }, lag.topic), timeOf(lag), atLeast(lag, spaced(lag.records)),
+    ...hasQueues ? [isQueue(lag) ? 'queue' : 'consumer', ...queueCells(lag, '–')] : [],
     ...isNarrow ? [] : [directionOf(lag)], spark(lag.hour, isAlarm(lag) ? 'alarm' : lag.records ? 'ink' : 'soft', directionOf(lag))]
-  const columns = ['group', 'topic', ['time', 'n'], ['records', 'n'], ...isNarrow ? [] : [['direction', 'n more']], ['last hour', 'n more']]
+  const columns = ['group', 'topic', ['time', 'n'], ['records', 'n'], ...hasQueues ? [['type', 'more'], ...QUEUE_COLUMNS] : [],
+    ...isNarrow ? [] : [['direction', 'n more']], ['last hour', 'n more']]
   return lags.length ? table(columns, lags.map(row)) : note('No consumer group has subscribed or committed an offset yet.')
 }
 
@@ -43,20 +50,24 @@ function group(name, query) {
     const sorted = lag.partitions.toSorted((one, other) => other.lag_ms - one.lag_ms || other.records - one.records)
     const isEmpty = lag.members === 0
     const row = one => [one.partition, one.partition, one.lag_ms == null ? '?' : one.records ? span(one.lag_ms) : '0', one.records == null ? '?' : spaced(one.records),
-      one.offset < 0 ? 'none' : one.offset, ...isEmpty ? [action('Move…', () => resetOffsets(lag, one.partition), `partition ${one.partition}`)] : []]
-    const columns = ['partition', ['time', 'n'], ['records', 'n'], ['committed', 'n'], ...isEmpty ? [['offset', 'n']] : []]
+      one.offset < 0 ? 'none' : one.offset, ...isQueue(lag) ? queueCells(one, '?') : [],
+      ...isEmpty ? [action('Move…', () => resetOffsets(lag, one.partition), `partition ${one.partition}`)] : []]
+    const columns = ['partition', ['time', 'n'], ...isQueue(lag) ? [['backlog', 'n'], ['start offset', 'n'], ...QUEUE_COLUMNS] : [['records', 'n'], ['committed', 'n']],
+      ...isEmpty ? [['offset', 'n']] : []]
     return sheet(12, [`Partitions of ${lag.topic}`, 'the worst first'],
       table(columns, sorted.slice(skip, skip + PARTITION_ROWS).map(row)), pages(sorted.length, PARTITION_ROWS),
       h('div.tools', h('button', { key: 'reset', disabled: !isEmpty, 'aria-haspopup': 'dialog', onclick: () => resetOffsets(lag) }, 'Reset offsets…'),
         lag.partitions.some(one => one.offset >= 0) && action('Delete offsets…', () => deleteOffsets(lag), `in ${lag.topic}`),
         !isEmpty && h('span.soft', 'Offsets can be reset when the group has no members.')))
   }
-  const members = ({ members }) => members.length === 0 ? note('The group has no members.')
-    : table(['client', ['host', 'more'], 'partitions'], members.slice(0, 200).map(one => [one.id, visible(one.client_id), visible(one.host), visible(one.partitions.join(', '))]))
+  const members = ({ members, subscriptions }) => members.length === 0 ? note('The group has no members.')
+    : table(['client', ['host', 'more'], subscriptions ? 'topics' : 'partitions'],
+      members.slice(0, 200).map(one => [one.id, visible(one.client_id), visible(one.host), visible((subscriptions?.[one.id] ?? one.partitions).join(', '))]))
   return {
     title: !worst ? visible(name) : worst.records ? headline(worst) : lags.some(lag => lag.unknown > 0) ? `The lag of ${visible(name)} is unknown` : `${visible(name)} keeps up`,
     isAlarm: worst && isAlarm(worst),
-    detail: 'The time is the age of the oldest record that the group has not committed.',
+    detail: info.data?.type === 'share' ? 'The group is a queue. The time is the age of the oldest record that its workers have not finished.'
+      : 'The time is the age of the oldest record that the group has not committed.',
     sheets: [sheet(12, 'Lag', from(found, () => lagTable(lags))), lags.map(partitions), sheet(12, 'Members', from(info, members))],
     command: command('proglog', 'group', 'describe', named(name)),
   }

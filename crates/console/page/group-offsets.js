@@ -102,7 +102,7 @@ export function deleteOffsets({ group, topic }) {
       isReady: data !== undefined && !data.blocked_by,
       summary: [problem(error ?? data?.blocked_by), data && consequences('This cannot be undone', [
         `${plural(data.offsets.length, 'committed offset')} will be deleted. The records stay.`,
-        `If the group reads ${topic} again, it starts where its auto.offset.reset says.`,
+        `If the group reads ${topic} again, it starts where its auto.offset.reset says, or share.auto.offset.reset for a queue.`,
       ])],
       content: data ? [
         firstRows(['partition', ['committed', 'n'], ['lag', 'n']], data.offsets.map(row)),

@@ -12,7 +12,7 @@ mod transactions;
 
 pub use groups::{
     ClusterMetrics, DeleteOffsets, DeletedOffsets, GroupDescription, GroupList, GroupOverview,
-    GroupPartition, OffsetChange, OffsetChanges, ResetOffsets,
+    GroupPartition, OffsetChange, OffsetChanges, ResetOffsets, ShareUsage,
 };
 pub use health::{Health, LostRecords, PartitionRecovery, RecoverPartition, ReplicaReport};
 pub use proglog_partition::reports::{Finding, RecordPlace, StoreTrouble, StoredPlace};

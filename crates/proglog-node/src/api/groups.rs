@@ -21,6 +21,29 @@ pub struct GroupOverview {
     /// Partitions that are missing from `lag`, because no leader has answered or they were too many to measure.
     #[serde(default)]
     pub unknown_partitions: u64,
+    /// `classic`, `consumer` or `share`. A node of an earlier release does not send it.
+    #[serde(rename = "type")]
+    pub group_type: Option<String>,
+    /// Only for a share group: the sums over the partitions whose leaders answer.
+    #[serde(flatten)]
+    pub usage: Option<ShareUsage>,
+}
+
+/// What a share group does in a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShareUsage {
+    /// Records that are locked to workers.
+    pub in_flight: u64,
+    /// Deliveries after a record's first, since the leader has begun to serve the group.
+    pub redeliveries: u64,
+}
+
+impl ShareUsage {
+    pub fn add(&mut self, other: ShareUsage) {
+        self.in_flight += other.in_flight;
+        self.redeliveries += other.redeliveries;
+    }
 }
 
 /// `GET /v1/groups/NAME`
@@ -30,6 +53,12 @@ pub struct GroupDescription {
     pub info: GroupInfo,
     /// All partitions that the group reads. A node of an earlier release does not send it.
     pub partitions: Option<Vec<GroupPartition>>,
+    /// As in [`GroupOverview`].
+    #[serde(rename = "type")]
+    pub group_type: Option<String>,
+    /// The topics of a share group's members, by member id. Each reads all partitions of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub subscriptions: BTreeMap<String, Vec<String>>,
 }
 
 /// A group's position in a partition. The log's offsets and the lag are `None` if no leader has answered.
@@ -45,6 +74,9 @@ pub struct GroupPartition {
     pub lag: Option<u64>,
     /// If not, `lag` is unknown or an upper bound.
     pub is_exact: bool,
+    /// Only for a share group, whose `offset` is its start offset.
+    #[serde(flatten)]
+    pub usage: Option<ShareUsage>,
 }
 
 /// `GET /v1/metrics`

@@ -88,7 +88,7 @@ pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
 pub(crate) use rpc::messages::{ReadRequest, ReadResponse};
 pub use security::Authorizer;
 pub use share::{
-    Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, ShareUsage, Turns,
+    Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, Turns,
 };
 pub use stamp::STAMP_FILE;
 pub use tables::Tables;
@@ -147,13 +147,14 @@ impl Node {
         let router = Arc::new(Router::new(&replicas));
         let transactions = Arc::new(Transactions::new(&replicas, &router));
         let authorizer = Arc::new(Authorizer::new(&replicas, &router));
-        let admin = Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups)));
+        let share_partitions = Arc::new(SharePartitions::new(&replicas, &router));
+        let admin =
+            Arc::new(Admin::new(&replicas, &router, Arc::clone(&groups), Arc::clone(&share_partitions)));
         let tables = Arc::new(Tables::new(&replicas, &router, &admin));
         let watched = Arc::downgrade(&tables);
         admin.watch_part("lsfs tables list", move || watched.upgrade()?.alarm());
         let watched = Arc::downgrade(&tables);
         admin.warn_of_part("lsfs tables list", move || watched.upgrade()?.warning());
-        let share_partitions = Arc::new(SharePartitions::new(&replicas, &router));
         let watched = Arc::downgrade(&share_partitions);
         admin.warn_of_part("lsfs groups list", move || watched.upgrade()?.warning());
         let tasks = tasks::start(

@@ -4,15 +4,20 @@ mod offsets;
 
 use hyper::Method;
 use lsfs_terminal::summary::counted;
-use proglog_node::api::{GroupDescription, GroupList, GroupOffset, GroupOverview, GroupPartition};
+use proglog_node::api::{
+    GroupDescription, GroupList, GroupOffset, GroupOverview, GroupPartition, MemberInfo,
+};
+use proglog_node::groups::SHARE;
 
 use super::columns::{in_line, table};
 use super::http::call;
 use super::out::Out;
 use super::{ServerArg, runtime};
-use offsets::{DeleteOffsetsArgs, ResetArgs, delete_offsets, group_path, offsets_table, reset};
+use offsets::{
+    DeleteOffsetsArgs, ResetArgs, delete_offsets, group_path, offsets_table, queue_table, reset, usage_cells,
+};
 
-/// Show consumer groups and their lag; reset offsets and delete groups
+/// Show consumer groups, queues and their lag; reset offsets and delete groups
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -30,7 +35,9 @@ pub struct GroupArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum GroupCommand {
-    /// List consumer groups with their state, members and lag
+    /// List consumer groups and queues with their state, members and lag
+    ///
+    /// A queue has the type `share`. Its lag is its backlog: the records that are not finished, including those in flight.
     #[command(
         visible_alias = "ls",
         after_long_help = "\
@@ -112,18 +119,36 @@ pub(super) fn total_lag(records: u64, unknown_partitions: u64) -> String {
 }
 
 async fn list(out: &Out) -> anyhow::Result<()> {
-    let row = |GroupOverview { summary: group, unknown_partitions }: GroupOverview| {
-        vec![group.name, group.state, group.members.to_string(), total_lag(group.lag, unknown_partitions)]
-    };
-    let head = ["group", "state", "members", "lag"];
-    out.get("/v1/groups", |GroupList { groups }| table(&head, groups.into_iter().map(row))).await
+    out.get("/v1/groups", |GroupList { groups }| {
+        let has_queues = groups.iter().any(|group| group.usage.is_some());
+        let row = |GroupOverview { summary: group, unknown_partitions, group_type, usage }: GroupOverview| {
+            let lag = total_lag(group.lag, unknown_partitions);
+            let mut cells = vec![group.name, group.state, group.members.to_string(), lag];
+            if has_queues {
+                cells.extend(group_type.into_iter().chain(usage_cells(usage, "-")));
+            }
+            cells
+        };
+        let head = ["group", "state", "members", "lag", "type", "in flight", "redeliveries"];
+        table(if has_queues { &head } else { &head[..4] }, groups.into_iter().map(row))
+    })
+    .await
 }
 
 /// A node of an earlier release lists only committed offsets.
 fn partition_of(GroupOffset { topic, partition, offset, lag }: GroupOffset) -> GroupPartition {
     // It subtracts offsets.
     let (offset, is_exact, lag) = (Some(offset), lag == 0, Some(lag));
-    GroupPartition { topic, partition, offset, start_offset: None, end_offset: None, lag, is_exact }
+    GroupPartition {
+        topic,
+        partition,
+        offset,
+        start_offset: None,
+        end_offset: None,
+        lag,
+        is_exact,
+        usage: None,
+    }
 }
 
 /// Explains the rows whose numbers could mislead.
@@ -148,14 +173,19 @@ fn warn_about(partitions: &[GroupPartition]) {
     );
 }
 
-fn describe(GroupDescription { info, partitions }: GroupDescription) -> String {
+fn describe(GroupDescription { info, partitions, group_type, subscriptions }: GroupDescription) -> String {
+    let read_by = |member: &MemberInfo| subscriptions.get(&member.id).unwrap_or(&member.partitions).join(" ");
     let members = info
         .members
         .iter()
-        .map(|member| (in_line(&member.id), in_line(&member.host), in_line(&member.partitions.join(" "))))
+        .map(|member| (in_line(&member.id), in_line(&member.host), in_line(&read_by(member))))
         .map(|(id, host, partitions)| format!("  {id} at {host}: {partitions}\n"));
     let members: String = members.collect();
     let partitions = partitions.unwrap_or_else(|| info.offsets.into_iter().map(partition_of).collect());
     warn_about(&partitions);
-    format!("{}: {}\n{members}{}", in_line(&info.name), info.state, offsets_table(&partitions))
+    let (kind, table) = match group_type.as_deref() {
+        Some(SHARE) => (", share group", queue_table(&partitions)),
+        _ => ("", offsets_table(&partitions)),
+    };
+    format!("{}: {}{kind}\n{members}{table}", in_line(&info.name), info.state)
 }

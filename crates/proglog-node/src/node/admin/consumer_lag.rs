@@ -1,12 +1,13 @@
 //! Consumer lag, for commands, metrics, the status and the console.
 //!
 //! `groups/subscriptions.rs` says which partitions a group reads, and each partition's leader counts the backlog. A partition without a
-//! committed offset counts from its log start offset.
+//! committed offset counts from its log start offset. A share group's lag is its backlog: it leaves out the records that are finished.
 //!
 //! **Invariant.** Only a leader that reaches a majority answers. Otherwise the backlog is `None`, and never 0.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use proglog_replication::cluster::LinkError;
 use tokio::time::{Instant, sleep};
 
 use super::Admin;
-use crate::api::GroupPartition;
+use crate::api::{GroupPartition, ShareUsage};
 use crate::groups::partitions_read;
-use crate::meta::{MetaState, Place};
+use crate::meta::{MetaState, Place, RecordState};
 use crate::node::layout::{META_GROUP, group_of};
 use crate::node::routing::ENDS_AT_ONCE;
 use crate::node::rpc::client::RpcError;
@@ -42,6 +43,7 @@ pub struct TopicLag {
     pub topic: String,
     pub topic_id: u32,
     pub members: usize,
+    pub is_share_group: bool,
     /// The group has members, but none of them reads this topic any more.
     pub is_unsubscribed: bool,
     pub partitions: Vec<PartitionBacklog>,
@@ -49,17 +51,36 @@ pub struct TopicLag {
     pub omitted: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PartitionBacklog {
     pub partition: u32,
     pub committed: Option<i64>,
     /// `None` if no leader has answered.
     pub backlog: Option<Backlog>,
+    /// `None` for a consumer group, and if no leader has answered.
+    pub usage: Option<ShareUsage>,
+    /// The offsets after its start offset that a share group has finished.
+    finished: Vec<Range<i64>>,
 }
 
 impl PartitionBacklog {
     pub(super) fn position(&self, topic_id: u32) -> ReadPosition {
         ReadPosition { topic_id, partition: self.partition, offset: self.committed.unwrap_or(0) }
+    }
+
+    /// What is left of the backlog at the committed offset without the finished records.
+    pub(super) fn unfinished(&self, backlog: Backlog) -> Backlog {
+        let Backlog { start_offset, end_offset: end, records, .. } = backlog;
+        let from = self.committed.unwrap_or(0).max(start_offset).min(end);
+        let finished: i64 =
+            self.finished.iter().map(|it| (it.end.min(end) - it.start.max(from)).max(0)).sum();
+        if finished == 0 {
+            return backlog;
+        }
+        // Finished offsets may be markers or gaps, which were not counted. Then both numbers are only upper bounds.
+        let left = records.min((end - from - finished) as u64);
+        let is_exact = left == 0 || backlog.is_exact && records == (end - from) as u64;
+        Backlog { records: left, is_exact, ..backlog }
     }
 }
 
@@ -78,6 +99,7 @@ impl TopicLag {
             end_offset: one.backlog.map(|backlog| backlog.end_offset),
             lag: one.backlog.map(|backlog| backlog.records),
             is_exact: one.backlog.is_some_and(|backlog| backlog.is_exact),
+            usage: one.usage,
         })
     }
 }
@@ -101,16 +123,24 @@ pub(super) fn unmeasured_lags(state: &MetaState, only: Option<&str>) -> Vec<Topi
         for of_topic in offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
             let ((topic_id, _), _) = of_topic[0];
             let Some(topic) = state.name_of(topic_id) else { continue };
-            let partitions = of_topic.iter().map(|&((_, partition), committed)| PartitionBacklog {
-                partition,
-                committed,
-                backlog: None,
+            let partitions = of_topic.iter().map(|&(place, committed)| {
+                let ranges = state.share_partition(name, place).into_iter().flat_map(|it| &it.ranges);
+                let finished =
+                    ranges.filter(|it| it.state == RecordState::Finished).map(|it| it.first..it.end);
+                PartitionBacklog {
+                    partition: place.1,
+                    committed,
+                    backlog: None,
+                    usage: None,
+                    finished: finished.collect(),
+                }
             });
             lags.push(TopicLag {
                 group: name.to_string(),
                 topic: topic.to_string(),
                 topic_id,
                 members: state.members_of(name),
+                is_share_group: state.is_share_group(name),
                 is_unsubscribed: read.unsubscribed.contains(&topic_id),
                 partitions: partitions.collect(),
                 omitted: read.omitted.get(&topic_id).copied().unwrap_or(0),
@@ -130,10 +160,16 @@ impl Admin {
         Box::pin(async move {
             let mut lags = self.meta.read(|state| unmeasured_lags(state, only));
             let positions = lags.iter().flat_map(TopicLag::positions).collect();
-            let backlogs = self.backlogs(positions, time).await;
+            let shared = lags.iter().filter(|lag| lag.is_share_group).flat_map(TopicLag::positions);
+            let shared = BTreeSet::from_iter(shared.map(|position| position.place()));
+            let (backlogs, usages) = join(self.backlogs(positions, time), self.share_usages(shared)).await;
             for lag in &mut lags {
                 for one in &mut lag.partitions {
-                    one.backlog = backlogs.get(&one.position(lag.topic_id)).copied();
+                    let position = one.position(lag.topic_id);
+                    one.backlog = backlogs.get(&position).map(|backlog| one.unfinished(*backlog));
+                    let by_group = usages.get(&position.place()).filter(|_| lag.is_share_group);
+                    one.usage =
+                        by_group.map(|by_group| by_group.get(&lag.group).copied().unwrap_or_default());
                 }
             }
             lags
@@ -282,4 +318,26 @@ impl Admin {
 
 fn by_partition(positions: &[ReadPosition]) -> impl Iterator<Item = &[ReadPosition]> {
     positions.chunk_by(|one, next| one.place() == next.place())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finished_records_leave_the_backlog_and_markers_do_not_count_twice() {
+        let finished = vec![12..15, 18..25];
+        let one =
+            PartitionBacklog { partition: 0, committed: Some(10), backlog: None, usage: None, finished };
+        for (start_offset, records, expected) in [
+            (0, 10, (5, true)),
+            (13, 7, (3, true)),
+            (0, 8, (5, false)),
+            (0, 4, (4, false)),
+            (18, 1, (0, true)),
+        ] {
+            let left = one.unfinished(Backlog { start_offset, end_offset: 20, records, ..Backlog::EMPTY });
+            assert_eq!((left.records, left.is_exact), expected, "{start_offset} {records}");
+        }
+    }
 }

@@ -151,10 +151,13 @@ impl Admin {
         let mut partitions: BTreeMap<Place, PartitionFigures> = open.collect();
         let mut groups = BTreeMap::<&str, Vec<(Place, u64)>>::new();
         for lag in lags {
-            for position in lag.positions() {
+            for (one, position) in lag.partitions.iter().zip(lag.positions()) {
                 let is_led = partitions.get(&position.place()).is_some_and(|partition| partition.log.led > 0);
                 if let Some(backlog) = backlogs.get(&position).filter(|_| is_led) {
-                    groups.entry(lag.group.as_str()).or_default().push((position.place(), backlog.records));
+                    groups
+                        .entry(lag.group.as_str())
+                        .or_default()
+                        .push((position.place(), one.unfinished(*backlog).records));
                 }
             }
         }

@@ -181,6 +181,7 @@ impl Admin {
                 check_in_log(name, offset, &changes)?;
             }
             self.count_moved_records(topic.id, &mut changes).await;
+            self.count_finished_records(group, topic.id, &mut changes);
             let has_members = !found.generation.members.is_empty();
             if !request.dry_run {
                 // Members may have committed and left since the old offsets were read.
@@ -255,7 +256,22 @@ impl Admin {
         }
     }
 
-    /// Deletes a group's offsets in one topic. As in Kafka, the group may have members if none of them subscribes to the topic.
+    /// A reset makes a share group read its finished records again, and skipping those loses nothing.
+    fn count_finished_records(&self, group: &str, topic_id: u32, changes: &mut [OffsetChange]) {
+        self.meta.read(|state| {
+            for change in changes {
+                let Some(stored) = state.share_partition(group, (topic_id, change.partition)) else {
+                    continue;
+                };
+                let again = stored.finished_in(change.new_offset..change.end_offset) as u64;
+                let passed = stored.finished_in(change.start_offset..change.new_offset) as u64;
+                change.read_again = change.read_again.map(|count| count + again);
+                change.skipped = change.skipped.map(|count| count.saturating_sub(passed));
+            }
+        });
+    }
+
+    /// Deletes a group's offsets in one topic. As in Kafka, a consumer group may have members if none of them subscribes to the topic.
     pub fn delete_topic_offsets<'a>(
         &'a self,
         group: &'a str,
@@ -276,8 +292,10 @@ impl Admin {
                 };
                 return Err(OffsetError::NoOffset { group: group.to_string(), place });
             }
-            let blocked = is_subscribed
-                .then(|| OffsetError::Subscribed { group: group.to_string(), topic: name.to_string() });
+            let blocked = is_subscribed.then(|| match self.meta.read(|state| state.is_share_group(group)) {
+                true => MetaError::Refused(Refused::GroupInUse(group.to_string())).into(),
+                false => OffsetError::Subscribed { group: group.to_string(), topic: name.to_string() },
+            });
             let blocked_by = match (blocked, request.dry_run) {
                 (blocked, true) => blocked.map(|error| error.to_string()),
                 (Some(error), false) => return Err(error),

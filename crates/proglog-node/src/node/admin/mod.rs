@@ -16,6 +16,7 @@ mod readiness;
 pub(super) mod reassigning;
 mod report;
 pub(super) mod reviving;
+mod share_usage;
 pub(super) mod topics;
 
 use std::sync::{Arc, Mutex, OnceLock};
@@ -29,6 +30,7 @@ use super::membership::Membership;
 use super::membership::peer_states::Greeting;
 use super::replicas::Replicas;
 use super::routing::Router;
+use super::share::SharePartitions;
 use crate::groups::Coordinator;
 use crate::meta::MetaLog;
 use defaults::Defaults;
@@ -43,6 +45,7 @@ pub struct Admin {
     metrics: Arc<Metrics>,
     local_groups: Arc<LocalGroups>,
     groups: Arc<Coordinator>,
+    share_partitions: Arc<SharePartitions>,
     pub(super) health: HealthWatch,
     lag_timers: Mutex<lagging::LagTimers>,
     readiness: readiness::Readiness,
@@ -53,7 +56,12 @@ pub struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(replicas: &Arc<Replicas>, router: &Arc<Router>, groups: Arc<Coordinator>) -> Admin {
+    pub(super) fn new(
+        replicas: &Arc<Replicas>,
+        router: &Arc<Router>,
+        groups: Arc<Coordinator>,
+        share_partitions: Arc<SharePartitions>,
+    ) -> Admin {
         Admin {
             membership: Arc::clone(&replicas.membership),
             replicas: Arc::clone(replicas),
@@ -63,6 +71,7 @@ impl Admin {
             metrics: Arc::clone(&replicas.metrics),
             local_groups: Arc::clone(&replicas.local_groups),
             groups,
+            share_partitions,
             health: HealthWatch::new(),
             lag_timers: Mutex::default(),
             readiness: readiness::Readiness::default(),

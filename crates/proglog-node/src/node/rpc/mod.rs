@@ -10,7 +10,7 @@ pub(super) mod messages;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ use serde_json::Value;
 
 use super::backup_label::BackupLabel;
 use super::membership::peer_states::Greeting;
-use crate::api::{NodeFigures, PartitionInfo, RecordPlace, TableInfo};
-use crate::meta::Changed;
+use crate::api::{NodeFigures, PartitionInfo, RecordPlace, ShareUsage, TableInfo};
+use crate::meta::{Changed, Place};
 use codec::{Binary, BodyCodec, Json, MalformedBody};
 use messages::{
     BacklogRequest, ForwardedAppend, Glance, Joined, Joining, Pulse, Question, Quorum, ReadRequest,
@@ -178,4 +178,7 @@ rpcs! {
     /// The backlog at each position, for the partitions that the node leads.
     BacklogRpc: Json(BacklogRequest) => Json(Vec<Option<Backlog>>),
         kind 59, name "backlog", level 11, timeout millis(3_000);
+    /// The records in flight and the redeliveries of share groups, for the partitions that the node leads.
+    ShareUsageRpc: Json(Vec<Place>) => Json(Vec<Option<BTreeMap<String, ShareUsage>>>),
+        kind 60, name "share_usage", level 14, timeout QUICK;
 }

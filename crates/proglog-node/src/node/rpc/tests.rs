@@ -138,6 +138,7 @@ pub(super) fn golden_rpcs() -> Vec<GoldenRpc> {
             &[br#"{"positions":[{"topic_id":1,"partition":2,"offset":3}],"time_ms":4}"#],
             &[br#"[null,{"start_offset":1,"end_offset":5,"records":2,"is_exact":true,"newest_ms":6}]"#],
         ),
+        golden::<ShareUsageRpc>(60, &[b"[[1,2]]"], &[br#"[null,{"g":{"in_flight":1,"redeliveries":2}}]"#]),
     ]
 }
 

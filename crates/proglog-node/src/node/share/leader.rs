@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use proglog_partition::partition::{FetchError, Partition};
 use proglog_wire::checksum::crc32c;
 use proglog_wire::threads::lock;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
@@ -18,6 +17,7 @@ use super::dead_letters;
 use super::error::ShareError;
 use super::partition::{Key, SharePartition, Unsaved};
 use super::window::{Rules, Window};
+use crate::api::ShareUsage;
 use crate::meta::{
     GROUP_LEVEL, MetaError, MetaState, OffsetReset, Place, ShareAnswer, ShareBudgets, ShareChange, ShareSave,
     ShareState,
@@ -33,15 +33,6 @@ const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// After this time without a delivery, a share partition gives up its batches, and after that one its window, if no session has it.
 const BATCHES_IDLE: Duration = Duration::from_secs(5);
 const WINDOW_IDLE: Duration = Duration::from_secs(300);
-
-/// What a group does in a partition, since this node has begun to serve it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ShareUsage {
-    /// Records that are locked to workers.
-    pub in_flight: u64,
-    pub redeliveries: u64,
-}
 
 pub struct SharePartitions {
     pub(super) replicas: Arc<Replicas>,

@@ -15,7 +15,7 @@ mod session;
 mod window;
 
 pub use error::ShareError;
-pub use leader::{SharePartitions, ShareUsage};
+pub use leader::SharePartitions;
 pub use partition::Delivery;
 pub use session::{ShareSession, Turns};
 pub use window::{Acknowledgement, Acquired, Demand};

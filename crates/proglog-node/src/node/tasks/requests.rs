@@ -28,8 +28,8 @@ use crate::node::rpc::messages::ForwardedAppend;
 use crate::node::rpc::{
     BacklogRpc, BackupLabelRpc, ChangesRpc, CleanEverywhereRpc, CleanRpc, ClearLossesRpc, DecidedRpc,
     DescribeRpc, ExplainRpc, FiguresRpc, GlanceRpc, GreetRpc, JoinRpc, MarkRpc, MembersRpc, ProduceRpc,
-    PulseRpc, QuorumRpc, ReadIndexRpc, ReadRpc, RecoverRpc, ReportRpc, Rpc, TablesRpc, TransactionRpc,
-    UpdateTableRpc, WaitRpc,
+    PulseRpc, QuorumRpc, ReadIndexRpc, ReadRpc, RecoverRpc, ReportRpc, Rpc, ShareUsageRpc, TablesRpc,
+    TransactionRpc, UpdateTableRpc, WaitRpc,
 };
 use crate::node::tables::Tables;
 use crate::node::transactions::Transactions;
@@ -235,6 +235,10 @@ impl Requests {
             BacklogRpc::KIND => {
                 let request = BacklogRpc::decode_request(body).ok()?;
                 BacklogRpc::encode_response(self.admin.backlogs_for_peer(request).await)
+            }
+            ShareUsageRpc::KIND => {
+                let places = ShareUsageRpc::decode_request(body).ok()?;
+                ShareUsageRpc::encode_response(self.admin.share_usages_here(&places))
             }
             _ => return None,
         })

@@ -7,6 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use proglog_node::api::ShareUsage;
 use proglog_node::meta::Place;
 use proglog_node::node::{Glance, Node, PartitionBacklog, TopicLag};
 use proglog_partition::partition::Age;
@@ -54,6 +55,9 @@ pub(super) struct Lag {
     pub(super) unknown: usize,
     /// Partitions that have records, but no committed offset.
     pub(super) uncommitted: usize,
+    /// Only for a share group.
+    #[serde(flatten)]
+    usage: Option<ShareUsage>,
     /// Times and lags in milliseconds, one a minute once there are many.
     #[serde(skip)]
     pub(super) hour: Vec<(i64, i64)>,
@@ -68,6 +72,8 @@ pub(super) struct PartitionLag {
     offset: i64,
     lag_ms: Option<i64>,
     records: Option<u64>,
+    #[serde(flatten)]
+    usage: Option<ShareUsage>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -158,14 +164,28 @@ impl Surveyor {
         let mut round = AgeRound { node, guest, known, first_read, asked: 0, reads: 0 };
         let (mut arrivals, mut lags) = (std::mem::take(&mut self.arrivals), Vec::new());
         for measured in node.admin().consumer_lags(None, COUNT_TIME).await {
-            let TopicLag { group, topic, topic_id, members, is_unsubscribed, partitions, omitted } = measured;
-            let mut lag = Lag { is_unsubscribed, unknown: omitted, ..Lag::new(&group, &topic, members) };
+            let TopicLag {
+                group,
+                topic,
+                topic_id,
+                members,
+                is_share_group,
+                is_unsubscribed,
+                partitions,
+                omitted,
+            } = measured;
+            let usage = is_share_group.then(ShareUsage::default);
+            let mut lag =
+                Lag { is_unsubscribed, unknown: omitted, usage, ..Lag::new(&group, &topic, members) };
             // A group without any commit may keep its offsets elsewhere, as Spark does, so no record is certain to be unread.
             let has_commits =
                 node.meta().read(|state| state.group(&group).is_some_and(|it| !it.offsets.is_empty()));
             let rebalanced_ms = rebalances.last_ms(&group).filter(|_| has_commits);
             let mut confirmed_ms = 0;
-            for PartitionBacklog { partition, committed, backlog } in partitions {
+            for PartitionBacklog { partition, committed, backlog, usage, .. } in partitions {
+                if let Some((total, usage)) = lag.usage.as_mut().zip(usage) {
+                    total.add(usage);
+                }
                 let (place, records) = ((topic_id, partition), backlog.map(|backlog| backlog.records));
                 let age = match records {
                     None => None,
@@ -197,6 +217,7 @@ impl Surveyor {
                     offset: committed.unwrap_or(-1),
                     lag_ms,
                     records,
+                    usage,
                 });
             }
             lags.push(Lag { unconfirmed_ms: lag.lag_ms - confirmed_ms, ..lag });
@@ -314,6 +335,7 @@ impl Lag {
             trend: Trend::Steady,
             unknown: 0,
             uncommitted: 0,
+            usage: None,
             hour: Vec::new(),
             partitions: Vec::new(),
         }

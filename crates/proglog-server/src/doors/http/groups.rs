@@ -10,8 +10,9 @@ use proglog_kafka::protocol::groups::{ConsumerProtocolAssignment, decode_said};
 use proglog_node::access::{Action, Caller, Denied, Resource};
 use proglog_node::api::{
     DeleteOffsets, DeletedOffsets, GroupChange, GroupDescription, GroupInfo, GroupList, GroupOffset,
-    GroupOverview, GroupPartition, GroupSummary, MemberInfo, OffsetChanges, ResetOffsets,
+    GroupOverview, GroupPartition, GroupSummary, MemberInfo, OffsetChanges, ResetOffsets, ShareUsage,
 };
+use proglog_node::groups::{SHARE, group_type};
 use proglog_node::meta::{GroupMember, MetaError, Refused};
 use proglog_node::node::{LAG_REQUEST_TIME, Node, OffsetError, TopicFault, TopicLag};
 
@@ -40,11 +41,12 @@ async fn visible_lags(node: &Node, caller: &Caller, only: Option<&str>) -> Vec<T
 
 pub(super) async fn list(State(context): Shared, Extension(caller): Called) -> Json<GroupList> {
     let node = &context.node;
-    let mut totals = BTreeMap::<String, (u64, u64)>::new();
+    let mut totals = BTreeMap::<String, (u64, u64, ShareUsage)>::new();
     for lag in visible_lags(node, &caller, None).await {
-        let (records, unknown) = totals.entry(lag.group).or_default();
+        let (records, unknown, usage) = totals.entry(lag.group).or_default();
         *unknown += lag.omitted as u64;
         for partition in lag.partitions {
+            usage.add(partition.usage.unwrap_or_default());
             match partition.backlog {
                 Some(backlog) => *records += backlog.records,
                 None => *unknown += 1,
@@ -54,9 +56,16 @@ pub(super) async fn list(State(context): Shared, Extension(caller): Called) -> J
     let mut groups = node.groups().look_at_all();
     groups.retain(|(name, ..)| node.authorizer().permits(&caller, Action::Describe, Resource::group(name)));
     let groups = groups.into_iter().map(|(name, group, state)| {
-        let (lag, unknown_partitions) = totals.get(&name).copied().unwrap_or_default();
+        let (lag, unknown_partitions, usage) = totals.get(&name).copied().unwrap_or_default();
+        let kind = node.meta().read(|state| group_type(state, &name));
+        let (group_type, usage) = (Some(kind.to_string()), (kind == SHARE).then_some(usage));
         let (state, members) = (state.to_string(), group.generation.members.len() as u32);
-        GroupOverview { summary: GroupSummary { name, state, members, lag }, unknown_partitions }
+        GroupOverview {
+            summary: GroupSummary { name, state, members, lag },
+            unknown_partitions,
+            group_type,
+            usage,
+        }
     });
     Json(GroupList { groups: groups.collect() })
 }
@@ -89,8 +98,25 @@ pub(super) async fn describe(
         Some(GroupOffset { topic, partition, offset: row.offset?, lag: row.lag.unwrap_or(0) })
     });
     let members = group.generation.members.iter().map(member_info).collect();
+    let (kind, mut subscriptions) = context.node.meta().read(|state| {
+        let shared = state.assigned_groups().get(&name).filter(|_| state.is_share_group(&name));
+        let members = shared.into_iter().flat_map(|group| &group.members);
+        let topics =
+            members.map(|(id, member)| (id.clone(), Vec::from_iter(member.subscription.topics.clone())));
+        (group_type(state, &name), topics.collect::<BTreeMap<_, _>>())
+    });
+    for topics in subscriptions.values_mut() {
+        topics.retain(|topic| {
+            context.node.authorizer().permits(&caller, Action::Describe, Resource::topic(topic))
+        });
+    }
     let info = GroupInfo { name, state: state.to_string(), members, offsets: offsets.collect() };
-    Ok(Json(GroupDescription { info, partitions: Some(partitions) }))
+    Ok(Json(GroupDescription {
+        info,
+        partitions: Some(partitions),
+        group_type: Some(kind.to_string()),
+        subscriptions,
+    }))
 }
 
 pub(super) async fn set_offsets(

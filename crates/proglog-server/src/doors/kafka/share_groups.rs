@@ -48,7 +48,7 @@ fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), &'static str> {
         JOINS if request.subscribed_topic_names.as_ref().is_none_or(Vec::is_empty) => {
             Err("a member that joins names its topics")
         }
-        ..LEAVES => Err("there is no such epoch"),
+        epoch if epoch < LEAVES => Err("there is no such epoch"),
         _ => Ok(()),
     }
 }

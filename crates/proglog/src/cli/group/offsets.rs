@@ -9,7 +9,7 @@ use lsfs_terminal::summary::counted;
 use proglog_kafka::client::{Client, Start};
 use proglog_node::api::{
     DeleteOffsets, DeletedOffsets, GroupChange, GroupDescription, GroupInfo, GroupPartition, OffsetChange,
-    OffsetChanges, ResetOffsets,
+    OffsetChanges, ResetOffsets, ShareUsage,
 };
 
 use crate::cli::columns::{in_line, table};
@@ -274,6 +274,22 @@ pub(super) fn offsets_table(partitions: &[GroupPartition]) -> String {
         vec![topic, row.partition.to_string(), number_or(row.offset, "-"), number_or(row.lag, "?")]
     };
     table(&["  topic", "partition", "next offset", "lag"], partitions.iter().map(row))
+}
+
+/// The records in flight, and the redeliveries.
+pub(super) fn usage_cells(usage: Option<ShareUsage>, missing: &str) -> [String; 2] {
+    [usage.map(|it| it.in_flight), usage.map(|it| it.redeliveries)].map(|number| number_or(number, missing))
+}
+
+/// As [`offsets_table`], for a share group.
+pub(super) fn queue_table(partitions: &[GroupPartition]) -> String {
+    let row = |row: &GroupPartition| {
+        let topic = format!("  {}", row.topic);
+        let cells = [topic, row.partition.to_string(), number_or(row.offset, "-"), number_or(row.lag, "?")];
+        cells.into_iter().chain(usage_cells(row.usage, "?")).collect::<Vec<_>>()
+    };
+    let head = ["  topic", "partition", "start offset", "backlog", "in flight", "redeliveries"];
+    table(&head, partitions.iter().map(row))
 }
 
 pub(super) async fn delete_offsets(args: &DeleteOffsetsArgs) -> anyhow::Result<()> {

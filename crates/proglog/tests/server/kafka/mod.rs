@@ -10,6 +10,7 @@ mod quotas;
 mod records;
 pub(crate) mod restore;
 mod sessions;
+mod share_groups;
 mod topics;
 pub(crate) mod transactions;
 pub(crate) mod wire;

@@ -117,6 +117,12 @@ async fn each_request_of_kafka_needs_its_rules() {
     needs!(["group:g, delete"], 1, DeleteGroupsRequest, groups_names: vec![name("g")]);
     needs!(["group:g, consume", "t, describe"], 1, ConsumerGroupHeartbeatRequest, group_id: name("g"), subscribed_topic_names: Some(vec![name("t")]));
     needs!(["group:g, describe"], 1, ConsumerGroupDescribeRequest, group_ids: vec![name("g")]);
+    needs!(["group:queue, consume", "t, consume"], 0, AlterShareGroupOffsetsRequest, group_id: name("queue"), topics: one!(alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic, topic_name: name("t"), partitions: one!()));
+    let topics = one!(describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic, topic_name: name("t"), partitions: one!());
+    needs!(["group:queue, describe", "t, describe"], 0, DescribeShareGroupOffsetsRequest, groups: one!(describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup, group_id: name("queue"), topics: Some(topics)));
+    needs!(["group:queue, delete", "t, consume"], 0, DeleteShareGroupOffsetsRequest, group_id: name("queue"), topics: one!(delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic, topic_name: name("t")));
+    needs!(["group:queue, consume", "t, describe"], 1, ShareGroupHeartbeatRequest, group_id: name("queue"), member_id: name("m"), subscribed_topic_names: Some(vec![name("t")]));
+    needs!(["group:queue, describe", "t, describe"], 1, ShareGroupDescribeRequest, group_ids: vec![name("queue")]);
     needs!(["transaction:x, describe"], 2, FindCoordinatorRequest, key: name("x"), key_type: 1);
     needs!(["transaction:x, produce"], 4, InitProducerIdRequest, transactional_id: Some(name("x")), transaction_timeout_ms: 1000);
     needs!(["transaction:x, produce", "t, produce"], 3, AddPartitionsToTxnRequest, v3_and_below_transactional_id: name("x"), v3_and_below_topics: one!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: name("t"), partitions: one!()));
