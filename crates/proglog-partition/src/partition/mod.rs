@@ -408,7 +408,7 @@ impl Partition {
         let sequencer = self.sequencer().await?;
         let admission = sequencer.admit(header.producer, delivery, transaction);
         let term = sequencer.term();
-        let retries_gap = admission.may_overtake && delivery == Delivery::Pipelined;
+        let retries_gap = admission.may_overtake && delivery != Delivery::Sequential;
         let commit = self.metrics.commit(self.dir());
         let sequencer: Arc<dyn Sequencer> = match admission == Admission::default() {
             true => sequencer,

@@ -44,6 +44,8 @@ const FORGET_EVERY: usize = 4096;
 pub enum Delivery {
     /// As Kafka's clients do: earlier batches may be in flight to other nodes, and retries begin with the oldest.
     Pipelined,
+    /// The same in KIP-890, where each transaction has a new epoch, and so begins with sequence 0.
+    EpochPerTransaction,
     /// By calls that follow each other, so no earlier batch is in flight to another node.
     Sequential,
 }
@@ -55,6 +57,8 @@ pub(super) struct Admission {
     pub(super) transaction: Option<u64>,
     /// An earlier batch may still come, so this one is taken only if it continues its producer's batches in the log.
     pub(super) may_overtake: bool,
+    /// The same, because its transaction has earlier batches. They cannot have been forgotten while it is open.
+    needs_predecessor: bool,
 }
 
 impl OffsetSequencer {
@@ -90,12 +94,14 @@ impl OffsetSequencer {
                 && !ahead.arrivals.is_tracked(producer);
             !is_in_order
                 && match ahead.arrivals.note(producer) {
-                    Arrival::First => producer.base_sequence != 0 && delivery == Delivery::Pipelined,
+                    Arrival::First => producer.base_sequence != 0 && delivery != Delivery::Sequential,
                     Arrival::Oldest => false,
                     Arrival::Later => true,
                 }
         };
-        Admission { transaction, may_overtake }
+        let needs_predecessor =
+            delivery == Delivery::EpochPerTransaction && transaction.is_some() && producer.base_sequence != 0;
+        Admission { transaction, may_overtake, needs_predecessor }
     }
 
     /// Notes the arrival of a batch that is not queued, and that its producer will send again.
@@ -161,7 +167,7 @@ impl Ahead {
         if header.transactional {
             self.transactions.admit(header.producer, admission.transaction)?;
         }
-        if admission.may_overtake && !self.producers.knows(header) {
+        if (admission.may_overtake || admission.needs_predecessor) && !self.producers.knows(header) {
             return Err(Refusal::Gap { found: header.producer.base_sequence, expected: 0 });
         }
         self.producers.check(header)

@@ -69,7 +69,7 @@ pub struct Appender<'a> {
     replicas: &'a Replicas,
     topic: &'a str,
     wants_min_insync: bool,
-    delivery: Delivery,
+    pub delivery: Delivery,
     rules: Option<Rules>,
     /// The number of the request's transaction, and the partitions in which it may be opened.
     pub transaction: Option<&'a (u64, BTreeSet<Place>)>,

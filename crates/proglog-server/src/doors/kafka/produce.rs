@@ -12,7 +12,7 @@ use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
 use proglog_node::meta::OFFSETS_TOPIC;
 use proglog_node::node::AppendError;
-use proglog_partition::partition::{Partition, Producing};
+use proglog_partition::partition::{Delivery, Partition, Producing};
 use proglog_replication::raft::{WriteError, waiting_until};
 use proglog_wire::batch::{BatchHeader, Compression, Producer, Rejected};
 use tokio::time::{Instant, timeout_at};
@@ -21,7 +21,7 @@ use tracing::Instrument;
 use super::faults::{Coded, Failure, code_of_queued};
 use super::holding::Hold;
 use super::row::time_of;
-use super::transactions::enlist;
+use super::transactions::{PRODUCE_ADDS, enlist};
 use super::{Answer, Asked, Context, Refused, Response, hints};
 use crate::doors::budget::Taken;
 
@@ -163,6 +163,9 @@ async fn append_all(
         let allowed = check_topic(context, asked.version, &topic.name);
         let mut appender = context.node.replicas().appender(&topic.name, request.acks == ALL);
         appender.transaction = transaction.as_ref();
+        if transaction.is_some() && asked.version >= PRODUCE_ADDS {
+            appender.delivery = Delivery::EpochPerTransaction;
+        }
         for PartitionProduceData { index, records } in topic.partition_data {
             let batch = records.unwrap_or_default();
             let producer = producer_of(&batch);

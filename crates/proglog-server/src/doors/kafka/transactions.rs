@@ -27,7 +27,7 @@ use super::repeats::once;
 use super::{Asked, Context, Refused, Response, Taken};
 
 /// The first versions of KIP-890.
-const PRODUCE_ADDS: i16 = 12;
+pub(super) const PRODUCE_ADDS: i16 = 12;
 const COMMIT_ADDS: i16 = 5;
 const END_RAISES: i16 = 5;
 /// The first versions that know `TRANSACTION_ABORTABLE`, and `PRODUCER_FENCED`.

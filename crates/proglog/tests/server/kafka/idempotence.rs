@@ -57,6 +57,9 @@ async fn each_transaction_begins_with_its_first_batch() {
         for _ in 0..6 {
             writer.write("early").await.unwrap_err();
         }
+        // Not even when it proves to be the oldest batch that its producer has.
+        writer.producer.base_sequence = 1;
+        assert_eq!(writer.write("early").await.unwrap_err(), "OutOfOrderSequenceNumber");
         writer.producer.base_sequence = 0;
         assert_eq!(writer.write("first").await, Ok(first_offset));
         assert_eq!(writer.write("second").await, Ok(first_offset + 1));
