@@ -65,6 +65,24 @@ async fn a_session_hears_only_of_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_ends_with_the_next_one_and_never_reads_a_replaced_topic() {
+    let (_dir, running, at) = start().await;
+    let stream = &mut connect(&running).await;
+    create(&at, "a", "").await;
+    let (first, _) = fetch(stream, fetching((0, 0), &[("a", 0)])).await;
+    let mut by_id = fetching((0, 0), &[("", 0)]);
+    by_id.topics[0].topic_id = describe(&at, "a").await.topic_id;
+    let second = super::wire::ask(stream, 13, &by_id).await.unwrap().session_id;
+    assert_eq!(fetch(stream, fetching((first, 1), &[])).await.1, "FetchSessionIdNotFound");
+
+    running.node.delete_topic("a").await.unwrap();
+    create(&at, "a", "").await;
+    produce(&at, "a", batch_at(&[1])).await;
+    let replaced = super::wire::ask(stream, 13, &fetching((second, 1), &[])).await.unwrap();
+    assert_eq!(said(replaced.responses[0].partitions[0].error_code), "UnknownTopicId");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_without_a_session_hears_of_all_that_it_names_as_it_is_now() {
     let (_dir, running, at) = start().await;
     let stream = &mut connect(&running).await;

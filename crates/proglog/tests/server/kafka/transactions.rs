@@ -158,6 +158,20 @@ async fn a_transaction_ends_by_its_timeout_or_an_operator_or_without_its_topic()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_producer_does_not_abort_the_transaction_of_its_successor() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    let Producer { id, epoch, .. } = Transactional::new(&running, "id", 600_000).await.producer;
+    let mut successor = Transactional::new(&running, "id", 600_000).await;
+    successor.write("kept").await.unwrap();
+    let again = initing("id", 600_000).with_producer_id(id.into()).with_producer_epoch(epoch);
+    assert_eq!(said(call(&at, 5, again).await.error_code), "ProducerFenced");
+    assert_eq!(successor.end(true).await, "ok");
+    assert_eq!(values(&running).await, ["kept"]);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_gives_producers_new_ids_at_its_first_start() {
     let (dir, running, _) = start().await;
     let mut ids = vec![Transactional::new(&running, "id", 1000).await.producer.id];
