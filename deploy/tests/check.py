@@ -106,9 +106,12 @@ def templates():
         run("helm", "lint", "--strict", CHART, "--kube-version=1.35.0", "--set", values)
         run(*apply, "-", input=run(*template, values).stdout)
     assert "kind: Certificate" in run(*template, "tls.enabled=true,tls.issuerRef.name=ca").stdout
+    followers = run(*template, "rackAwareness.enabled=true,rackAwareness.fetchFromFollower=true").stdout
+    assert "LSFS_FETCH_FROM_FOLLOWER" in followers
     for values, cause in (
         ("replicas=2", "replicas"),
         ("replica=3", "replica"),
+        ("rackAwareness.fetchFromFollower=true", "needs rackAwareness.enabled"),
         ("tls.enabled=true", "exactly one of"),
         ("auth.enabled=true", "need tls.enabled"),
         ("auth.superUsers={User:root}", "need auth.enabled"),

@@ -26,6 +26,8 @@ rackAwareness:
   enabled: false
   # For older versions, if something else gives each pod the label topology.kubernetes.io/zone before it starts.
   podsHaveZoneLabel: false
+  # Let consumers whose client.rack is a zone read from the replica there.
+  fetchFromFollower: false
 
 # TLS for clients and between nodes. Give one of existingSecret and issuerRef.
 tls:

@@ -338,11 +338,10 @@ impl Partition {
         self.only_stored().is_some_and(|(offsets, _)| offsets.contains(&offset))
     }
 
-    /// Begins to fetch from the store what a reader of the leader wants next. `None` if a read would not wait for the store.
+    /// Begins to fetch from the store what a reader wants next. `None` if a read would not wait for the store.
     #[doc(hidden)]
     pub fn prepare(&self, offset: i64, enough_bytes: usize) -> Option<Preparation> {
         let (_, least) = self.only_stored().filter(|(offsets, _)| offsets.contains(&offset))?;
-        self.group.leading_term().ok()?;
         Some(self.folder.as_ref()?.prepare(least, offset, enough_bytes))
     }
 

@@ -1,4 +1,4 @@
-//! What a leader sends to a consumer.
+//! What a replica sends to a consumer.
 
 use bytes::{Bytes, BytesMut};
 use proglog_wire::batch::each_verified;
@@ -63,7 +63,23 @@ impl Partition {
         at_least_one: bool,
         isolation: Isolation,
     ) -> Result<Served, FetchError> {
-        let served = self.read_as_leader(offset, limit_bytes, at_least_one, isolation).await?;
+        self.group.leading_term()?;
+        if !self.is_in_range(offset) {
+            self.group.confirm_lead().await?;
+        }
+        self.fetch_from_replica(offset, limit_bytes, at_least_one, isolation).await
+    }
+
+    /// The same from any replica. A follower may lack the newest records, so [`FetchError::OutOfRange`] proves nothing.
+    #[doc(hidden)]
+    pub async fn fetch_from_replica(
+        &self,
+        offset: i64,
+        limit_bytes: usize,
+        at_least_one: bool,
+        isolation: Isolation,
+    ) -> Result<Served, FetchError> {
+        let served = self.read_served(offset, limit_bytes, at_least_one, isolation).await?;
         self.metrics.consumed(&served.batches);
         Ok(served)
     }
@@ -77,9 +93,9 @@ impl Partition {
         limit_bytes: usize,
         isolation: Isolation,
     ) -> Option<Prefetched> {
-        let term = self.group.leading_term().ok().filter(|_| !self.is_only_stored(offset))?;
+        let term = self.serving_term().filter(|_| !self.is_only_stored(offset))?;
         let end = self.end_for(isolation);
-        let served = self.read_as_leader(offset, limit_bytes, false, isolation).await.ok()?;
+        let served = self.read_served(offset, limit_bytes, false, isolation).await.ok()?;
         let next_offset = each_verified(&served.batches).last()?.0.next_offset();
         let reached_end = (next_offset >= end).then_some(next_offset);
         Some(Prefetched { term, offset, reached_end, isolation, served })
@@ -96,24 +112,32 @@ impl Partition {
     ) -> Option<Served> {
         let is_answer = (prefetched.offset, prefetched.isolation) == (offset, isolation)
             && prefetched.bytes() <= limit_bytes
-            && self.group.leading_term() == Ok(prefetched.term)
+            && self.serving_term() == Some(prefetched.term)
             && offset >= self.start_offset()
             // Otherwise a consumer of a busy partition would stay one fetch behind.
             && prefetched.reached_end.is_none_or(|end| end == self.end_for(isolation));
         is_answer.then_some(prefetched.served).inspect(|served| self.metrics.consumed(&served.batches))
     }
 
-    async fn read_as_leader(
+    /// The term in which this replica leads or follows.
+    fn serving_term(&self) -> Option<u64> {
+        self.group.leading_term().ok().or_else(|| Some(self.group.followed_leader()?.1))
+    }
+
+    /// Whether a consumer can be at an offset, as far as this replica knows.
+    #[doc(hidden)]
+    pub fn is_in_range(&self, offset: i64) -> bool {
+        self.group.with_state(|state| (state.start_offset()..=state.next_offset()).contains(&offset))
+    }
+
+    async fn read_served(
         &self,
         mut offset: i64,
         limit_bytes: usize,
         at_least_one: bool,
         isolation: Isolation,
     ) -> Result<Served, FetchError> {
-        self.group.leading_term()?;
-        if !(self.start_offset()..=self.next_offset()).contains(&offset) {
-            self.group.confirm_lead().await?;
-        } else if limit_bytes == 0 && !at_least_one {
+        if limit_bytes == 0 && !at_least_one && self.is_in_range(offset) {
             return Ok(Served::default());
         }
         let (stable, aborted) = self.decided();

@@ -55,6 +55,9 @@ pub struct Metrics {
     /// The sum over all partitions, also those that are gone.
     #[doc(hidden)]
     pub traffic: Traffic,
+    /// The part of the consumed bytes that this node has read as a follower.
+    #[doc(hidden)]
+    pub follower_consumed_bytes: Counter,
     #[doc(hidden)]
     pub compaction: CompactionMetrics,
     /// From handing entries to a log until they are on this node's disk.

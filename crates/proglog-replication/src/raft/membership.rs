@@ -75,6 +75,25 @@ impl<S: State> Group<S> {
         is_known.then_some((leader, term))
     }
 
+    /// The leader and its term, if this replica is a sound voter that follows another node and still hears it.
+    #[doc(hidden)]
+    pub fn followed_leader(&self) -> Option<(u64, u64)> {
+        let liveness = &self.gate.liveness;
+        let leader = lock(&liveness.notes).follows.filter(|(node, _)| *node != self.consensus.node)?;
+        let patience = liveness.patience_with(leader)?;
+        let follows = (patience.is_pinged || patience.since.elapsed() < patience.time)
+            && self.consensus.read(Replica::term) == leader.1
+            && self.is_voter()
+            && self.fault().is_none();
+        follows.then_some(leader)
+    }
+
+    /// Has this leader tell its followers of each commit at once, for the rest of its term: consumers wait there.
+    #[doc(hidden)]
+    pub fn share_commits_promptly(&self) {
+        self.consensus.share_commits_promptly();
+    }
+
     /// All members. `None` until their last change is committed: the former ones may still be needed.
     pub fn members(&self) -> Option<BTreeSet<u64>> {
         self.consensus

@@ -33,6 +33,7 @@ mod proxy_protocol;
 mod quota_state;
 mod quotas;
 mod receive;
+mod redirects;
 mod registry;
 mod request_audit;
 mod routing;

@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
 use super::prefetch::Prefetcher;
+use super::redirects::Redirects;
 
 /// Parked partitions are looked at again after this time: a leader that is cut off has no entry that would say so.
 const PARKED_TIME: Duration = Duration::from_secs(1);
@@ -58,6 +59,7 @@ pub(super) struct Session {
     looked_at: Option<Instant>,
     room: Option<SemaphorePermit<'static>>,
     pub(super) prefetcher: Prefetcher,
+    pub(super) redirects: Redirects,
 }
 
 #[derive(Default)]
@@ -102,8 +104,9 @@ pub(super) fn without_records(partition_index: i32, ends: Option<[i64; 3]>) -> P
     }
 }
 
-fn is_sound(data: &PartitionData) -> bool {
-    data.error_code == ErrorCode::NONE.0 && data.diverging_epoch.is_none()
+/// Whether the client can continue to read a partition here.
+pub(super) fn is_sound(data: &PartitionData) -> bool {
+    data.error_code == ErrorCode::NONE.0 && data.diverging_epoch.is_none() && data.preferred_read_replica < 0
 }
 
 fn has_records(data: &PartitionData) -> bool {
@@ -284,7 +287,8 @@ impl Session {
         self.room = None;
         self.room = ROOM.try_acquire_many(size as u32).ok();
         if self.room.is_none() || self.is_empty() {
-            *self = Session { prefetcher: std::mem::take(&mut self.prefetcher), ..Session::default() };
+            let Session { prefetcher, redirects, .. } = std::mem::take(self);
+            (self.prefetcher, self.redirects) = (prefetcher, redirects);
         }
         FetchResponse { responses, session_id: self.id, ..FetchResponse::default() }
     }

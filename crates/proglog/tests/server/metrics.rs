@@ -268,7 +268,7 @@ async fn every_metric_of_the_list_is_there_and_moves() {
         ["store_", "table_", "compaction_", "observer_", "cluster_loss", "cluster_alarms", "disk_slow"]
             .iter()
             .any(|part| name.starts_with(&format!("proglog_{part}")))
-            || name == "proglog_oidc_failing"
+            || ["proglog_oidc_failing", "proglog_follower_consumed_bytes_total"].contains(&name)
             || OF_SECURITY.iter().any(|(other, _)| *other == name)
     };
     for name in listed().into_keys().filter(|name| !is_elsewhere(name)) {

@@ -97,6 +97,9 @@ securityContext:
 {{- if and $v.rackAwareness.enabled (not $v.rackAwareness.podsHaveZoneLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) -}}
 {{- fail "rackAwareness needs Kubernetes 1.35, which labels each pod with the zone of its machine; if something else does that, set rackAwareness.podsHaveZoneLabel" -}}
 {{- end -}}
+{{- if and $v.rackAwareness.fetchFromFollower (not $v.rackAwareness.enabled) -}}
+{{- fail "rackAwareness.fetchFromFollower needs rackAwareness.enabled" -}}
+{{- end -}}
 {{- if lt (int $v.replicas) (min 3 (int (include "lsfs.replicasBefore" .))) -}}
 {{- fail "a cluster cannot shrink below three nodes, since partitions would lose replicas" -}}
 {{- end -}}

@@ -81,6 +81,9 @@ spec:
             {{- if .Values.rackAwareness.enabled }}
             - {name: LSFS_RACK, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- end }}
+            {{- if .Values.rackAwareness.fetchFromFollower }}
+            - {name: LSFS_FETCH_FROM_FOLLOWER, value: "true"}
+            {{- end }}
             # For commands in `kubectl exec`.
             - {name: PROGLOG_SERVER, value: "$(POD).{{ include "lsfs.domain" . }}:8400"}
             {{- if .Values.tls.enabled }}

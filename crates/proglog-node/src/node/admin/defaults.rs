@@ -12,12 +12,19 @@ pub struct Defaults {
     pub consumer_session_ms: i32,
     /// Whether DeleteRecords works with `cleanup.policy=compact`, as in release `fa46388`.
     pub trims_compacted: bool,
+    /// Whether consumers read from a follower in their rack.
+    pub fetch_from_follower: bool,
 }
 
 impl Defaults {
     /// Those of Kafka, except for its minimum session timeout of 6 s: release `fa46388` accepted shorter ones.
-    pub const USUAL: Defaults =
-        Defaults { partitions: 1, session_min_ms: 1, consumer_session_ms: 45_000, trims_compacted: false };
+    pub const USUAL: Defaults = Defaults {
+        partitions: 1,
+        session_min_ms: 1,
+        consumer_session_ms: 45_000,
+        trims_compacted: false,
+        fetch_from_follower: false,
+    };
 
     /// How often such a member sends a heartbeat.
     pub fn consumer_heartbeat_ms(&self) -> i32 {

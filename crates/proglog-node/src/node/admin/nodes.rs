@@ -104,6 +104,7 @@ impl Admin {
             has_left: false,
             system_ms: None,
             listeners: self.membership.listeners.clone(),
+            serves_as_follower: self.defaults().fetch_from_follower,
             shared_bytes: self.replicas.shared_bytes(),
             ticks: self.local_groups.ledger.ticks(),
             condition: Some(self.condition(&led)),

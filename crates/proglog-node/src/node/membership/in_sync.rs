@@ -20,6 +20,11 @@ impl Membership {
         lock(&self.heard_in_sync.0).get(&group).map(|(_, nodes)| nodes.clone())
     }
 
+    /// Whether the leader of a term has last said that a node is in sync.
+    pub(crate) fn is_in_sync(&self, group: u64, term: u64, node: u64) -> bool {
+        lock(&self.heard_in_sync.0).get(&group).is_some_and(|said| said.0 == term && said.1.contains(&node))
+    }
+
     /// Keeps what a leader has said.
     pub(crate) fn hear_in_sync(&self, said: InSync) {
         let mut heard = lock(&self.heard_in_sync.0);

@@ -93,6 +93,9 @@ pub(crate) struct Greeting {
     /// The advertised addresses of its named listeners. Nodes below level 11 have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) listeners: BTreeMap<String, String>,
+    /// Whether it serves consumers as a follower. Older nodes do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) serves_as_follower: bool,
 }
 
 /// What was heard of the other nodes.
@@ -224,6 +227,16 @@ impl PeerStates {
         self.is(node, |heard| {
             heard.said.is_ready && !heard.said.condition.as_ref().is_some_and(|it| it.is_catching_up)
         })
+    }
+
+    /// Whether a living node serves consumers as a follower.
+    pub(crate) fn serves_as_follower(&self, node: u64) -> bool {
+        self.is(node, |heard| heard.said.serves_as_follower)
+    }
+
+    /// Whether a living node has said lately that it leads a log, and can write to it.
+    pub(crate) fn can_write(&self, node: u64, group: u64) -> bool {
+        self.is(node, |heard| heard.said.condition.as_ref().is_some_and(|it| it.works.contains(&group)))
     }
 
     /// The number that the process of a live node has chosen.

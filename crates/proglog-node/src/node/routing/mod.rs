@@ -1,6 +1,7 @@
 //! Partitions that other nodes lead or have: who it is, and what they are asked.
 
 mod compacted;
+mod followers;
 mod forwarding;
 pub(super) mod reader;
 

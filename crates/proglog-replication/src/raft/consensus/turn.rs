@@ -43,6 +43,8 @@ pub(super) struct Schedule {
     role: Option<Role>,
     timer: Option<Instant>,
     commit: Option<Instant>,
+    /// The term in which followers serve consumers, so that commits do not wait.
+    prompt_term: Option<u64>,
     /// The first deadline that the loop knows of.
     registered: Option<Instant>,
     /// When the cache's period began, and the end of the log then.
@@ -51,7 +53,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new(now: Instant) -> Schedule {
-        Schedule { role: None, timer: None, commit: None, registered: None, cache_period: (now, 0) }
+        let (role, timer, commit, prompt_term, registered) = Default::default();
+        Schedule { role, timer, commit, prompt_term, registered, cache_period: (now, 0) }
     }
 
     /// Returns the first deadline, unless the loop comes back by then anyway.
@@ -128,6 +131,11 @@ impl Consensus {
         }
     }
 
+    /// Has commits sent without delay for the rest of this term.
+    pub(crate) fn share_commits_promptly(&self) {
+        let _stopped = self.update(|core| core.schedule.prompt_term = Some(core.replica.term()));
+    }
+
     /// Sends the commit index to followers that lack it, unless entries are likely to follow.
     fn share_commit(&self, Core { replica, schedule, .. }: &mut Core, now: Instant) {
         let Some(follower) = replica.lacking_commit().next() else {
@@ -141,7 +149,9 @@ impl Consensus {
                     .is_none_or(|link| !link.was_crowded_within(COMMIT_DELAY))
         };
         let deadline = *schedule.commit.get_or_insert(now + COMMIT_DELAY);
-        if self.gate.liveness.group == METADATA_GROUP || deadline <= now || is_quiet() {
+        let is_awaited =
+            self.gate.liveness.group == METADATA_GROUP || schedule.prompt_term == Some(replica.term());
+        if is_awaited || deadline <= now || is_quiet() {
             schedule.commit = None;
             replica.send_commit();
         }

@@ -9,7 +9,7 @@ use proglog_kafka::protocol::records::{
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
-use proglog_node::meta::QuotaKey;
+use proglog_node::meta::{Place, QuotaKey};
 use proglog_partition::partition::{FetchError, Isolation, Partition, ReadError, Served};
 use proglog_partition::tier::{Preparation, TierError};
 use proglog_wire::batch::each_verified;
@@ -18,18 +18,22 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::faults::Coded;
 use super::offsets::{check_epoch, isolation_of};
+use super::racks::{ClientRack, Role, way_back};
 use super::{Answer, Asked, Context, WAIT_MAX, hints};
 use crate::doors::budget::Taken;
 use crate::doors::context::stopping;
 use crate::doors::prefetch::{ExpectedFetch, Prefetch, room_left};
 use crate::doors::quota_state::Meter;
-use crate::doors::session::{Session, TopicKey, without_records};
+use crate::doors::session::{Session, TopicKey, is_sound, without_records};
 
 /// The store is asked for so many partitions of a request at the same time. Clients let their partitions take turns.
 const PREPARED_MAX: usize = 32;
 
 /// The first read of a stored partition is waited for this long, whatever else there is.
 const FIRST_TIME: Duration = Duration::from_millis(100);
+
+/// A follower waits this long for the records before a client's offset. It may not have heard yet that they are committed.
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 /// From this version on, requests name topics by their ids.
 const BY_ID: i16 = 13;
@@ -46,6 +50,9 @@ struct Wanted {
     log_bytes: u64,
     next_offset: i64,
     source: Source,
+    role: Role,
+    /// It looks dormant, and the client is not at offset 0.
+    is_beyond_dormant: bool,
 }
 
 impl Wanted {
@@ -74,7 +81,7 @@ enum Source {
 }
 
 /// Answers when there are enough records, or the time is over.
-pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchRequest) -> Answer {
+pub(super) async fn fetch(context: &Context, asked: &Asked, mut request: FetchRequest) -> Answer {
     let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
     let max_bytes = (request.max_bytes.max(0) as usize).min(context.budget.answer_bytes_max());
     let meter = Meter::find(context, QuotaKey::ConsumerByteRate, &context.caller, Some(&asked.client_id));
@@ -90,6 +97,7 @@ pub(super) async fn fetch(context: &Context, asked: &Asked, request: FetchReques
         context,
         by_id: asked.version >= BY_ID,
         isolation: isolation_of(request.isolation_level),
+        rack: std::mem::take(&mut request.rack_id),
         session,
         wanted: Vec::new(),
         has_waited: false,
@@ -131,6 +139,8 @@ struct Fetch<'a> {
     context: &'a Context,
     by_id: bool,
     isolation: Isolation,
+    /// The client's rack; empty if it names none.
+    rack: String,
     session: Session,
     /// The partitions of the session that are not parked, in their turn.
     wanted: Vec<Wanted>,
@@ -149,6 +159,13 @@ impl Fetch<'_> {
         loop {
             self.check_topics();
             self.take_due();
+            if self.wanted.iter().any(|wanted| wanted.is_beyond_dormant) {
+                Box::pin(self.refuse_beyond_dormant()).await;
+            }
+            if !self.rack.is_empty() {
+                self.assign_roles();
+                Box::pin(catch_up(&self.wanted)).await;
+            }
             // One alone is simply read.
             if self.session.len() > 1 && prepare_stored(&mut self.wanted) {
                 // Else a client that fetches rarely would be forgotten each time, and never get them beside new records.
@@ -176,7 +193,7 @@ impl Fetch<'_> {
                 None if has_stored => budget.take_stored(wanted_bytes).await,
                 None => budget.take_answer(wanted_bytes).await,
             };
-            let (read, read_bytes, has_fault) =
+            let (mut read, read_bytes, has_fault) =
                 read_all(&self.wanted, max_bytes, self.isolation, &mut prefetch).await;
             self.session.prefetcher.discard(&mut prefetch);
             if !budget.grow_answer(&mut taken, read_bytes) {
@@ -185,6 +202,9 @@ impl Fetch<'_> {
                 continue;
             }
             taken.shrink_to(read_bytes);
+            if !self.rack.is_empty() {
+                self.finish_roles(&mut read);
+            }
             let is_enough =
                 has_fault || self.session.is_empty() || read_bytes >= min_bytes || Instant::now() >= deadline;
             let unread = unread(&self.wanted, &read);
@@ -209,6 +229,62 @@ impl Fetch<'_> {
 
     fn name_of(&self, topic: &TopicKey) -> Result<String, ErrorCode> {
         if self.by_id { self.context.topic_name(topic.0) } else { Ok(topic.1.clone()) }
+    }
+
+    fn place_of(&self, topic: &TopicKey, partition: i32) -> Option<Place> {
+        self.context.node.replicas().find(&self.name_of(topic).ok()?, partition, |topic| topic.id).ok()
+    }
+
+    fn assign_roles(&mut self) {
+        let rack = self.wanted.first().and_then(|_| ClientRack::find(self.context, &self.rack));
+        let mut all = std::mem::take(&mut self.wanted);
+        for Wanted { topic, partition, asked, role, .. } in &mut all {
+            let assigned = rack.as_ref().zip(partition.as_ref().ok()).and_then(|(rack, partition)| {
+                let place = self.place_of(topic, asked.partition)?;
+                Some(rack.role(self.context, place, partition, asked, &mut self.session.redirects))
+            });
+            *role = assigned.unwrap_or(Role::Leader);
+        }
+        self.wanted = all;
+    }
+
+    /// Notes what followers have served and which partitions are redirected, and shows a refused client the way back.
+    fn finish_roles(&mut self, read: &mut [PartitionData]) {
+        for (Wanted { topic, partition, asked, role, .. }, data) in self.wanted.iter().zip(read) {
+            if let Role::Follower { .. } = role {
+                let bytes = data.records.as_deref().unwrap_or_default().len();
+                self.context.node.metrics().follower_consumed_bytes.inc_by(bytes as u64);
+            }
+            if is_sound(data) {
+                continue;
+            }
+            let Some(place) = self.place_of(topic, asked.partition) else { continue };
+            match partition {
+                Ok(partition) if data.preferred_read_replica >= 0 => {
+                    self.session.redirects.note_sent(place, asked.fetch_offset);
+                    partition.group().share_commits_promptly();
+                }
+                _ if [ASK_AGAIN.0, ErrorCode::KAFKA_STORAGE_ERROR.0].contains(&data.error_code) => {
+                    data.preferred_read_replica =
+                        way_back(self.context, place, asked).map_or(-1, |node| node as i32);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// A partition has no records if the present metadata says that it is dormant.
+    async fn refuse_beyond_dormant(&mut self) {
+        let is_present = self.context.node.membership().hear_all_together().await;
+        let mut all = std::mem::take(&mut self.wanted);
+        for wanted in all.iter_mut().filter(|wanted| wanted.is_beyond_dormant) {
+            let place = self.place_of(&wanted.topic, wanted.asked.partition);
+            if is_present && place.is_some_and(|place| self.context.node.replicas().is_dormant(place)) {
+                wanted.partition = Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+            }
+            wanted.is_beyond_dormant = false;
+        }
+        self.wanted = all;
     }
 
     /// The client may have lost a right or a topic since its partitions were parked, or while it waited.
@@ -246,6 +322,11 @@ impl Fetch<'_> {
                     let by_id = id.map(|id| replicas.partition_of(id, asked.partition as u32));
                     by_id.map_or(Ok(by_name), |found| found.map_err(|_| ErrorCode::UNKNOWN_TOPIC_ID))
                 });
+                let is_beyond_dormant = partition.is_err()
+                    && asked.fetch_offset != 0
+                    && asked.current_leader_epoch <= 0
+                    && deferring
+                        .is_some_and(|id| context.node.router().stands_in((id, asked.partition as u32)));
                 let partition = partition.map_err(|code| if self.has_waited { ASK_AGAIN } else { code });
                 self.wanted.push(Wanted {
                     topic,
@@ -254,6 +335,8 @@ impl Fetch<'_> {
                     log_bytes,
                     next_offset: 0,
                     source: Source::AtHand,
+                    role: Role::Leader,
+                    is_beyond_dormant,
                 });
             }
         }
@@ -266,9 +349,12 @@ impl Fetch<'_> {
         if !node.router().stands_in(place) {
             return false;
         }
-        if asked.fetch_offset != 0 || asked.current_leader_epoch > 0 {
+        if asked.current_leader_epoch > 0 {
             // The client may know more than this node. Only a log can tell.
             node.replicas().want_log(place);
+            return false;
+        }
+        if asked.fetch_offset != 0 {
             return false;
         }
         self.session.park(Arc::clone(topic), without_records(asked.partition, Some([0; 3])), 0, news);
@@ -279,10 +365,9 @@ impl Fetch<'_> {
     fn park_idle(&mut self, read: Vec<PartitionData>) -> Vec<(TopicKey, PartitionData)> {
         let mut others = Vec::new();
         for (wanted, data) in std::mem::take(&mut self.wanted).into_iter().zip(read) {
-            let is_at_end = wanted.next_offset == wanted.asked.fetch_offset && data.diverging_epoch.is_none();
             if let Ok(partition) = &wanted.partition
-                && is_at_end
-                && data.error_code == ErrorCode::NONE.0
+                && wanted.next_offset == wanted.asked.fetch_offset
+                && is_sound(&data)
                 // Before the last look at the log: what comes after that wakes the session.
                 && let progress = partition.progress()
                 && partition.log_bytes() == wanted.log_bytes
@@ -302,7 +387,7 @@ impl Fetch<'_> {
         loop {
             self.take_due();
             let (mut changes, mut grown) = (Vec::new(), 0);
-            for Wanted { partition, log_bytes, asked, next_offset, .. } in &self.wanted {
+            for Wanted { partition, log_bytes, asked, next_offset, role, .. } in &self.wanted {
                 let Ok(partition) = partition else { return };
                 changes.push(partition.progress());
                 grown += partition.log_bytes().abs_diff(*log_bytes);
@@ -313,7 +398,7 @@ impl Fetch<'_> {
                 if grown >= missing.max(1)
                     || self.isolation == Isolation::Committed && is_released()
                     || partition.is_stopped()
-                    || partition.leader_epoch().is_err()
+                    || *role == Role::Leader && partition.leader_epoch().is_err()
                 {
                     return;
                 }
@@ -328,11 +413,23 @@ impl Fetch<'_> {
     }
 }
 
+/// Gives followers a moment to reach the client's offsets.
+async fn catch_up(wanted: &[Wanted]) {
+    let deadline = Instant::now() + CATCH_UP_TIME;
+    for Wanted { partition, asked, role, .. } in wanted {
+        if let (Ok(partition), Role::Follower { .. }) = (partition, role) {
+            let mut progress = partition.progress();
+            let reached = progress.wait_for(|_| partition.next_offset() >= asked.fetch_offset);
+            let _late = timeout_at(deadline, reached).await.is_err();
+        }
+    }
+}
+
 /// Asks the store for all partitions that need it side by side, so that none waits for another. Returns whether one is asked for the
 /// first time.
 fn prepare_stored(wanted: &mut [Wanted]) -> bool {
     let (mut prepared, mut has_first) = (0, false);
-    for Wanted { partition, asked, source, .. } in wanted {
+    for Wanted { partition, asked, source, role, .. } in wanted {
         let Ok(partition) = partition else { continue };
         if prepared == PREPARED_MAX {
             *source =
@@ -342,6 +439,7 @@ fn prepare_stored(wanted: &mut [Wanted]) -> bool {
         let preparation = match std::mem::replace(source, Source::AtHand) {
             // Another client may have been told of its failure already.
             Source::Coming(waited) if matches!(waited.outcome(), None | Some(Err(_))) => Some(waited.known()),
+            _ if !partition.is_only_stored(asked.fetch_offset) || !role.serves(partition) => None,
             _ => partition.prepare(asked.fetch_offset, asked.partition_max_bytes.max(0) as usize),
         };
         let Some(preparation) = preparation else { continue };
@@ -385,6 +483,10 @@ async fn read_all(
         let mut data = without_records(wanted.asked.partition, None);
         // The first batch is sent however large it is: else nobody would ever get past it.
         match read(wanted, limit_bytes, read_bytes == 0, isolation, prefetch).await {
+            // The leader may know better, or be able to read it.
+            Ok(Read::Diverged(_)) | Err(_) if matches!(wanted.role, Role::Follower { .. }) => {
+                (data.error_code, has_fault) = (ASK_AGAIN.0, true)
+            }
             // Its next batch is too large, and was read in vain. That happens to a few partitions at most.
             Ok(Read::Batches(Served { batches, .. })) if batches.is_empty() && wanted.has_news() => {
                 room = (room - limit_bytes) / 2
@@ -400,6 +502,7 @@ async fn read_all(
                 data.aborted_transactions = (isolation == Isolation::Committed).then(|| aborted.collect());
             }
             Ok(Read::Diverged(end)) => (data.diverging_epoch, has_fault) = (Some(end), true),
+            Ok(Read::Redirected(node)) => (data.preferred_read_replica, has_fault) = (node as i32, true),
             Err(code) => (data.error_code, has_fault) = (code.0, true),
         }
         if let Ok(partition) = &wanted.partition {
@@ -416,10 +519,12 @@ enum Read {
     Batches(Served),
     /// The client has read records that the log does not have.
     Diverged(DivergingEpoch),
+    /// The client should read from this follower.
+    Redirected(u64),
 }
 
 async fn read(
-    Wanted { partition, asked, source, .. }: &Wanted,
+    Wanted { partition, asked, source, role, .. }: &Wanted,
     limit_bytes: usize,
     at_least_one: bool,
     isolation: Isolation,
@@ -430,14 +535,19 @@ async fn read(
         // Its topic was deleted meanwhile.
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
-    let epoch = check_epoch(partition, asked.current_leader_epoch)?;
+    let (epoch, is_follower) = match *role {
+        Role::Follower { leader_epoch } => (leader_epoch, true),
+        _ => (check_epoch(partition, asked.current_leader_epoch)?, false),
+    };
     let failed = |error: FetchError| {
         log_damage(partition, &error);
         error.code()
     };
     let is_plain = asked.last_fetched_epoch == epoch && asked.fetch_offset <= partition.next_offset();
     if asked.last_fetched_epoch > 0 && !is_plain && asked.fetch_offset >= partition.start_offset() {
-        partition.group().confirm_lead().await.map_err(|error| failed(error.into()))?;
+        if !is_follower {
+            partition.group().confirm_lead().await.map_err(|error| failed(error.into()))?;
+        }
         let end =
             partition.end_of_epoch(asked.last_fetched_epoch).await.map_err(|error| failed(error.into()))?;
         let (epoch, end_offset) = end.ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
@@ -445,10 +555,16 @@ async fn read(
             return Ok(Read::Diverged(DivergingEpoch { epoch, end_offset }));
         }
     }
+    if let Role::Redirect { node } = *role {
+        return Ok(Read::Redirected(node));
+    }
     let batches = match source {
         Source::Failed(error) => Err(FetchError::Read(ReadError::Store(error.clone()))),
         Source::AtHand => match prefetch.fetch(partition, asked.fetch_offset, limit_bytes, isolation) {
             Some(served) => Ok(served),
+            None if is_follower => {
+                partition.fetch_from_replica(asked.fetch_offset, limit_bytes, at_least_one, isolation).await
+            }
             None => {
                 partition.fetch_from_leader(asked.fetch_offset, limit_bytes, at_least_one, isolation).await
             }

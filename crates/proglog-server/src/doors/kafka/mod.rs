@@ -24,6 +24,7 @@ mod produce;
 mod producers;
 mod quorum;
 mod quotas;
+mod racks;
 mod repeats;
 mod requests;
 mod row;

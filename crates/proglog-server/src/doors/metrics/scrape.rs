@@ -150,6 +150,8 @@ impl Scrape {
         out.one("proglog_produced_records", "Records appended as leader.", traffic.produced_records.clone())?;
         out.one("proglog_produced_bytes", "Bytes appended as leader.", traffic.produced_bytes.clone())?;
         out.one("proglog_consumed_bytes", "Bytes read for consumers.", traffic.consumed_bytes.clone())?;
+        let as_follower = self.context.node.metrics().follower_consumed_bytes.clone();
+        out.one("proglog_follower_consumed_bytes", "Bytes read for consumers as a follower.", as_follower)?;
         out.one("proglog_sync_seconds", "Until entries are on this disk.", Seconds(sync))?;
         out.one("proglog_commit_seconds", "Until a batch is on the disks of a quorum.", Seconds(commit))?;
         out.one("proglog_end_to_end_seconds", "Age of records when they are read.", Seconds(end_to_end))?;

@@ -89,6 +89,10 @@ pub struct ServeArgs {
     /// The node's rack or zone. Replicas of a partition go to different racks where possible
     #[arg(long, env = "PROGLOG_RACK", value_name = "NAME")]
     pub(super) rack: Option<String>,
+    /// Let Kafka consumers with `client.rack` read from an in-sync follower in that rack. Set the same on all nodes [default: false]
+    #[arg(long, env = "PROGLOG_FETCH_FROM_FOLLOWER", value_name = YES, num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    fetch_from_follower: Option<bool>,
     /// Scrub all records once in this many days, to find corruption while other replicas can repair it; 0 for never [default: 7]
     #[arg(long, env = "PROGLOG_SCRUB_DAYS", value_name = "DAYS")]
     pub(super) scrub_days: Option<u32>,
@@ -164,11 +168,19 @@ impl ServeArgs {
         let session_min_ms =
             self.group_min_session_timeout_ms.map_or(Defaults::USUAL.session_min_ms, |ms| ms.max(1).into());
         let trims_compacted = self.trim_compacted.unwrap_or(Defaults::USUAL.trims_compacted);
+        let fetch_from_follower = self.fetch_from_follower.unwrap_or(Defaults::USUAL.fetch_from_follower);
+        if fetch_from_follower && self.rack.as_deref().is_none_or(str::is_empty) {
+            return Err(WrongUsage("--fetch-from-follower needs the node's rack: set --rack".to_string()));
+        }
         let given = self.group_consumer_session_timeout_ms.map(|ms| i32::try_from(ms).unwrap_or(i32::MAX));
         match given.unwrap_or(Defaults::USUAL.consumer_session_ms) {
-            consumer_session_ms @ 1000.. => {
-                Ok(Defaults { partitions, session_min_ms, consumer_session_ms, trims_compacted })
-            }
+            consumer_session_ms @ 1000.. => Ok(Defaults {
+                partitions,
+                session_min_ms,
+                consumer_session_ms,
+                trims_compacted,
+                fetch_from_follower,
+            }),
             ms => {
                 Err(WrongUsage(format!("--group-consumer-session-timeout-ms {ms}: expected at least 1000")))
             }
@@ -202,6 +214,7 @@ impl ServeArgs {
                 false => self.start_join_addrs,
             },
             rack: self.rack.or(file.rack),
+            fetch_from_follower: self.fetch_from_follower.or(file.fetch_from_follower),
             scrub_days: self.scrub_days.or(file.scrub_days),
             remove_after_minutes: self.remove_after_minutes.or(file.remove_after_minutes),
             replica_wait_seconds: self.replica_wait_seconds.or(file.replica_wait_seconds),

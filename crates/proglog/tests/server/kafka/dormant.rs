@@ -52,9 +52,13 @@ async fn looking_makes_no_files_and_a_waiting_consumer_gets_the_first_record() {
         hear::<FetchRequest>(&mut consumer, 12).await.unwrap().responses.remove(0).partitions.remove(0);
     assert!(!first.records.unwrap().is_empty());
     assert_eq!(logs_in(dir.path()), 3);
-    let beyond =
-        async || said(fetch(&at, "t", from(7).with_partition(9)).await.error_code) == "OffsetOutOfRange";
-    until("an offset beyond the end is refused", beyond).await;
+    for offset in [7, -1] {
+        assert_eq!(
+            said(fetch(&at, "t", from(offset).with_partition(9)).await.error_code),
+            "OffsetOutOfRange"
+        );
+    }
+    assert_eq!(logs_in(dir.path()), 3);
     running.stop().await;
 }
 

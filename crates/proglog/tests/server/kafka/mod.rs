@@ -7,6 +7,7 @@ mod groups;
 mod idempotence;
 pub(crate) mod operators;
 mod quotas;
+mod racks;
 mod records;
 pub(crate) mod restore;
 mod sessions;
