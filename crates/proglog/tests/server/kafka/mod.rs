@@ -8,6 +8,7 @@ mod idempotence;
 pub(crate) mod operators;
 mod queues;
 mod quotas;
+mod racks;
 mod records;
 pub(crate) mod restore;
 mod sessions;
