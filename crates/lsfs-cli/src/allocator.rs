@@ -1,4 +1,4 @@
-//! The program's allocator.
+//! The program's allocator on Linux.
 //!
 //! A small batch allocates on a request thread and frees on the journal's. With a thousand partitions, glibc's allocator scatters
 //! those pieces over the whole heap. The libraries leave the choice to their users. docs/design/0024-one-binary.md compares allocators.

@@ -206,9 +206,9 @@ impl Bench<'_> {
         let load = load_text.and_then(|text| text.split_whitespace().next()?.parse::<f64>().ok());
         let mut warnings = Vec::new();
         if !direct_io {
-            warnings.push(
-                "the file system refuses direct I/O: all figures are through the page cache".to_string(),
-            );
+            let cause =
+                if lsfs::io::process::IS_PORTABLE { "this build has no" } else { "the file system refuses" };
+            warnings.push(format!("{cause} direct I/O: all figures are through the page cache"));
         }
         if load.is_some_and(|load| load > processors as f64 * 0.75) {
             warnings.push(format!(

@@ -4,6 +4,7 @@
 //! function; [`command_line`] puts them together. Around them: [`wait_for_log`], [`log_reader`] and [`exit`] (which error gives
 //! which exit code). What all commands of the system have in common is in [`lsfs_terminal`].
 
+#[cfg(target_os = "linux")]
 mod allocator;
 mod backup;
 mod bench;
@@ -46,6 +47,7 @@ use products::Product;
 use up::LSFS;
 
 fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
     allocator::configure();
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let started_as = arguments.first().and_then(Product::started_as);

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::{NonNull, null_mut};
 use std::sync::Arc;
 
-use rustix::mm::{self, Advice, MapFlags, ProtFlags};
+use rustix::mm::{self, MapFlags, ProtFlags};
 
 /// Alignment of every [`AlignedBuf`] in bytes. It is enough for every known device.
 pub const MEMORY_ALIGNMENT: usize = 4096;
@@ -94,7 +94,7 @@ fn map_huge_pages(len: usize) -> Option<NonNull<u8>> {
         unmap(start.add(mapped), HUGE_PAGE_BYTES - skipped);
         let whole_pages = len / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES;
         // A system without huge pages refuses, which costs speed only.
-        if let Err(error) = mm::madvise(start.as_ptr().cast(), whole_pages, Advice::LinuxHugepage) {
+        if let Err(error) = crate::sys::use_huge_pages(start.as_ptr().cast(), whole_pages) {
             tracing::trace!(%error, "no huge pages for a buffer");
         }
         // Unwritten pages would all be the kernel's page of zeros, and fault during the first transfer.

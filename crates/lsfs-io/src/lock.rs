@@ -4,6 +4,9 @@
 //! taking it. Readers need that: they must know whether there is a writer, and must never block one that starts. But
 //! the file can be removed, and then another process can lock a new one. A directory stays. It can only have a `flock`,
 //! because the other kind needs a descriptor open for writing.
+//!
+//! Both kinds belong to an open file, also on macOS. So two opens in one process exclude each other, and closing another descriptor of
+//! the file releases nothing. The older locks of `fcntl` have neither property.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -17,7 +20,11 @@ use rustix::io::Errno;
 use rustix::mm::{self, MapFlags, ProtFlags};
 
 use super::names::Names;
-use super::{LockError, LockGuard};
+use super::{LockError, LockGuard, sys};
+
+// The constants of `libc` have another type on each system.
+const EXCLUSIVE: libc::c_short = libc::F_WRLCK as _;
+const UNLOCKED: libc::c_short = libc::F_UNLCK as _;
 
 /// A lock belongs to an open file, and closing the file releases it. But a child process that was just forked has the
 /// same open file until it executes its program. So the process that took the lock releases it explicitly.
@@ -41,7 +48,7 @@ impl Drop for Lock {
         }
         let released = match self.is_of_directory {
             true => rustix::fs::flock(&*self.file, FlockOperation::Unlock).map_err(io::Error::from),
-            false => control(&self.file, libc::F_OFD_SETLK, libc::F_UNLCK).map(|_type| ()),
+            false => control(&self.file, libc::F_OFD_SETLK, UNLOCKED).map(|_type| ()),
         };
         if let Err(error) = released {
             tracing::debug!(%error, "a lock is released by closing its file");
@@ -86,14 +93,14 @@ impl MappedLock {
         let (names, path) = (names.clone(), path.to_path_buf());
         let mapped = MappedLock { address: start as usize, names, path, inode, holder: lock.holder };
         // SAFETY: the advice only keeps a child process from inheriting the mapping, and so the lock.
-        unsafe { mm::madvise(start, 1, mm::Advice::LinuxDontFork)? };
+        unsafe { sys::keep_from_children(start, 1)? };
         Ok(mapped)
     }
 }
 
 impl LockGuard for MappedLock {
     fn is_linked(&self) -> io::Result<bool> {
-        match self.names.open(&self.path, OFlags::PATH) {
+        match self.names.open(&self.path, sys::METADATA_ONLY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             file => Ok(file?.metadata()?.ino() == self.inode),
         }
@@ -109,7 +116,7 @@ impl Drop for MappedLock {
     }
 }
 
-/// Locks a file, without keeping a descriptor where the file system allows that.
+/// Locks a file, without keeping a descriptor where the system allows that.
 pub(super) fn acquire_mapped(names: &Names, path: &Path) -> Result<Box<dyn LockGuard>, LockError> {
     let mut lock = lock_file(names, path)?;
     let Ok(mapped) = MappedLock::of(&lock, names, path) else { return Ok(Box::new(lock)) };
@@ -126,7 +133,7 @@ pub(super) fn acquire_mapped(names: &Names, path: &Path) -> Result<Box<dyn LockG
 fn lock_directory(file: Arc<File>, path: &Path) -> Result<Lock, LockError> {
     match rustix::fs::flock(&*file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
-        Err(Errno::WOULDBLOCK) => return Err(LockError::Held { pid: holder_of_directory(&file) }),
+        Err(Errno::WOULDBLOCK) => return Err(LockError::Held { pid: sys::flock_holder(&file) }),
         Err(error) => {
             // Some network file systems cannot lock directories. Then the lock on the file must be enough.
             tracing::debug!(%error, path = %path.display(), "the directory cannot be locked");
@@ -135,25 +142,10 @@ fn lock_directory(file: Arc<File>, path: &Path) -> Result<Lock, LockError> {
     Ok(Lock { file, is_of_directory: true, holder: std::process::id() })
 }
 
-/// The process that holds the `flock` of this directory, if the kernel says so.
-fn holder_of_directory(file: &File) -> Option<u32> {
-    let metadata = file.metadata().ok()?;
-    let (major, minor) = (libc::major(metadata.dev()), libc::minor(metadata.dev()));
-    let place = format!("{major:02x}:{minor:02x}:{}", metadata.ino());
-    // "1: FLOCK  ADVISORY  WRITE 1234 fd:01:5636508 0 EOF"
-    std::fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        match fields[..] {
-            [_, "FLOCK", _, _, pid, locked, ..] if locked == place => pid.parse().ok().filter(|pid| *pid > 0),
-            _ => None,
-        }
-    })
-}
-
 /// Locks an open file. `None` if the last holder removed it between the open and the lock: then this lock protects
 /// nothing.
 fn lock_opened(mut file: File) -> Result<Option<File>, LockError> {
-    match control(&file, libc::F_OFD_SETLK, libc::F_WRLCK) {
+    match control(&file, libc::F_OFD_SETLK, EXCLUSIVE) {
         Ok(_) if file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) => Ok(None),
         Ok(_) => Ok(Some(file)),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
@@ -189,17 +181,17 @@ fn lock_file(names: &Names, path: &Path) -> Result<Lock, LockError> {
 
 pub(super) fn is_held(names: &Names, path: &Path) -> io::Result<bool> {
     match names.open(path, OFlags::RDONLY) {
-        Ok(file) => Ok(control(&file, libc::F_OFD_GETLK, libc::F_WRLCK)? != libc::F_UNLCK as libc::c_short),
+        Ok(file) => Ok(control(&file, libc::F_OFD_GETLK, EXCLUSIVE)? != UNLOCKED),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
 }
 
 /// Runs an OFD lock command of this type on the whole file. Returns the type that the kernel reports.
-fn control(file: &File, command: libc::c_int, lock_type: libc::c_int) -> io::Result<libc::c_short> {
+fn control(file: &File, command: libc::c_int, lock_type: libc::c_short) -> io::Result<libc::c_short> {
     // SAFETY: `flock` is a plain C struct for which all-zero bytes are a value (whole file, pid 0 as OFD asks).
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = lock_type as libc::c_short;
+    lock.l_type = lock_type;
     lock.l_whence = libc::SEEK_SET as libc::c_short;
     // SAFETY: the descriptor is open and `lock` outlives the call.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &mut lock) };
@@ -242,6 +234,18 @@ mod tests {
         drop(guard);
         assert!(!is_held(&path).unwrap());
         acquire(&path).unwrap();
+    }
+
+    #[test]
+    fn reading_the_lock_file_does_not_release_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        for acquire in [super::acquire, acquire_mapped] {
+            let _guard = acquire(&Names::default(), &path).unwrap();
+            std::fs::read(&path).unwrap();
+            assert!(is_held(&path).unwrap());
+            assert!(matches!(acquire(&Names::default(), &path), Err(LockError::Held { .. })));
+        }
     }
 
     #[test]

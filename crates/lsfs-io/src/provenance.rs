@@ -5,10 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, StatxFlags};
-
-/// `STATX_MNT_ID_UNIQUE`. Before Linux 6.8, the id of a mount is reused.
-const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
+use crate::sys::mount_id;
 
 /// Where a file comes from. See [`Disk::provenance`](crate::Disk::provenance).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,7 +14,7 @@ pub struct Provenance {
     /// Differs in a copy of the file. A reboot, a rename and a snapshot keep it.
     pub file_id: u64,
     /// Differs after a reboot, and after the file system was mounted again. `None` if the file system can be rolled back while it is
-    /// mounted, like ZFS and NFS.
+    /// mounted, like ZFS and NFS, and with the portable backend.
     pub mount_id: Option<u64>,
     /// The time of the last write, in milliseconds since 1970, if the disk keeps it.
     pub modified_ms: Option<u64>,
@@ -38,26 +35,4 @@ impl Provenance {
             is_touched: (about.ctime(), about.ctime_nsec()) != (about.mtime(), about.mtime_nsec()),
         })
     }
-}
-
-pub(crate) fn boot_id() -> io::Result<u64> {
-    let text = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    Ok(u128::from_str_radix(&text.trim().replace('-', ""), 16).map_err(io::Error::other)? as u64)
-}
-
-fn mount_id(file: &fs::File, device: u64) -> Option<u64> {
-    let mount = superblock_id(device).or_else(|| {
-        let asked = StatxFlags::MNT_ID | UNIQUE_MOUNT_ID;
-        rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, asked).ok().map(|stat| stat.stx_mnt_id)
-    })?;
-    // Each snapshot of btrfs has its own device number.
-    Some(boot_id().ok()? ^ device.rotate_left(40) ^ mount)
-}
-
-/// ext4 and XFS get a new folder in sysfs when their device is mounted, but not for the bind mount of a restarted container.
-fn superblock_id(device: u64) -> Option<u64> {
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    let target = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-    let name = target.file_name()?.to_str()?;
-    ["ext4", "xfs"].iter().find_map(|kind| Some(fs::metadata(format!("/sys/fs/{kind}/{name}")).ok()?.ino()))
 }

@@ -9,14 +9,13 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::os::FileSystem;
+use super::sys::{FileSystem, is_only_handle};
 use super::{Background, Step, workers};
 
 /// What is freed at once.
@@ -38,6 +37,7 @@ static RECLAIMER: OnceLock<(Arc<Backlog>, Box<dyn Background>)> = OnceLock::new(
 
 /// From now on, the space of a large file that an [`OsDisk`](crate::OsDisk) removes comes back gradually, unless the disk needs
 /// it. For servers: syncs then do not wait for its discard, but the file system cannot be unmounted right after a close.
+/// The portable backend cannot tell whether a file is still in use, and frees it at once.
 ///
 /// # Errors
 /// If no thread can be started.
@@ -116,19 +116,6 @@ impl Backlog {
         }
         Step::After(PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR))
     }
-}
-
-/// Whether no other descriptor or mapping of any process refers to the file: the kernel grants a write lease only then.
-fn is_only_handle(file: &File) -> bool {
-    /// The same number on all architectures but PA-RISC. The crate `libc` does not have it for every one.
-    const F_SETSIG: libc::c_int = 10;
-
-    // SAFETY: these commands take an integer, and change only the state of this descriptor.
-    let set = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 };
-    // An open through /proc during the lease sends a signal. The default one would end the process.
-    set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_WRLCK)
-        && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 
 #[cfg(test)]

@@ -106,7 +106,7 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_
     // SAFETY: the kernel passes a valid `info`. `CURRENT` is set only while `run` borrows its guard. The previous handler has the
     // signature that its flags name.
     unsafe {
-        if (*info).si_code == libc::BUS_ADRERR
+        if crate::sys::PAGE_FAILURE_CODES.contains(&(*info).si_code)
             && CURRENT.get().as_ref().is_some_and(|guard| guard.replace_page((*info).si_addr() as usize))
         {
             return;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use rustix::event::{EventfdFlags, eventfd};
 
 use crate::failure::{Closed, Failure, Result};
 use crate::handle::{Handle, Noun, lock};
@@ -50,7 +49,25 @@ enum Outcome {
 struct Outcomes {
     queue: Mutex<Vec<(u64, Outcome)>>,
     /// Readable while the queue has any.
-    event: OwnedFd,
+    event: Arc<OwnedFd>,
+    /// A write to it makes `event` readable.
+    trigger: Arc<OwnedFd>,
+}
+
+/// The ends of an event for reading and for writing. Neither blocks.
+#[cfg(target_os = "linux")]
+fn event_ends() -> std::io::Result<[Arc<OwnedFd>; 2]> {
+    use rustix::event::{EventfdFlags, eventfd};
+
+    let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+    Ok([Arc::clone(&event), event])
+}
+
+#[cfg(not(target_os = "linux"))]
+fn event_ends() -> std::io::Result<[Arc<OwnedFd>; 2]> {
+    let ends = <[_; 2]>::from(std::os::unix::net::UnixStream::pair()?);
+    ends.iter().try_for_each(|end| end.set_nonblocking(true))?;
+    Ok(ends.map(|end| Arc::new(end.into())))
 }
 
 /// Where the outcomes of one event loop arrive.
@@ -61,9 +78,8 @@ pub(crate) struct Port(Arc<Outcomes>);
 impl Port {
     #[new]
     fn new() -> Result<Port> {
-        let event =
-            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(std::io::Error::from)?;
-        Ok(Port(Arc::new(Outcomes { queue: Mutex::default(), event })))
+        let [event, trigger] = event_ends()?;
+        Ok(Port(Arc::new(Outcomes { queue: Mutex::default(), event, trigger })))
     }
 
     fn fileno(&self) -> i32 {
@@ -120,7 +136,7 @@ impl Promise {
         queue.push((self.token, outcome));
         if queue.len() == 1 {
             drop(queue);
-            let _cannot_be_full = rustix::io::write(&self.outcomes.event, &1u64.to_ne_bytes());
+            let _cannot_be_full = rustix::io::write(&self.outcomes.trigger, &1u64.to_ne_bytes());
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use lsfs_io::process::ignores_signal;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -32,7 +33,7 @@ impl StopRequest {
     /// The same for a server. Outside a terminal it goes on after SIGHUP, which tools send when they have renewed a
     /// certificate or rotated a log.
     pub fn install_for_server() -> anyhow::Result<StopRequest> {
-        if is_in_terminal() || is_ignored(SIGHUP) || crate::variables::is_on("PROGLOG_STOP_ON_SIGHUP") {
+        if is_in_terminal() || ignores_signal(SIGHUP) || crate::variables::is_on("PROGLOG_STOP_ON_SIGHUP") {
             return StopRequest::install();
         }
         flag::register(SIGHUP, Arc::default()).context("could not take over SIGHUP")?;
@@ -43,7 +44,7 @@ impl StopRequest {
         const WHAT: &str = "could not take over Ctrl-C";
         let (wake, waker) = io::pipe().context(WHAT)?;
         let asked = Arc::new(AtomicBool::new(false));
-        for signal in signals.iter().copied().filter(|signal| !is_ignored(*signal)) {
+        for signal in signals.iter().copied().filter(|signal| !ignores_signal(*signal)) {
             // They run in this order.
             flag::register_conditional_shutdown(signal, exit::FAILURE.into(), Arc::clone(&asked))
                 .and_then(|_| flag::register(signal, Arc::clone(&asked)))
@@ -72,14 +73,6 @@ impl StopRequest {
 fn is_in_terminal() -> bool {
     let uses_one = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
     uses_one && std::process::id() != 1 && std::fs::File::open("/dev/tty").is_ok()
-}
-
-/// Whether the process ignores a signal, as far as the system says.
-fn is_ignored(signal: i32) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
 impl AsFd for StopRequest {

@@ -8,6 +8,7 @@ pub mod cli;
 mod conditions;
 pub mod config;
 pub mod http;
+#[cfg_attr(any(feature = "no-mount", not(target_os = "linux")), path = "mount/absent.rs")]
 pub mod mount;
 pub mod node;
 pub mod paths;

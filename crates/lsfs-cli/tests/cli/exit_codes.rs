@@ -91,3 +91,14 @@ pub(crate) fn expect_documented(values: &[serde_json::Value]) {
     let missing: Vec<_> = names.iter().filter(|name| !document.contains(&format!("`{name}`"))).collect();
     assert!(missing.is_empty(), "docs/operations.md does not name {missing:?}");
 }
+
+#[test]
+#[cfg(feature = "no-mount")]
+fn a_build_without_the_mount_refuses_the_command_and_the_setting() {
+    let scratch = Scratch::new();
+    let (point, config) = (scratch.path("mnt"), scratch.path("lsfs.toml"));
+    fs::create_dir(&point).unwrap();
+    fs::write(&config, format!("[[mount]]\npath = '{}'\n", point.display())).unwrap();
+    lsfs!("mount", &point, "--detach").run().expect(2).says(&["this build cannot mount"]);
+    lsfs!("seekfs", "serve", "--config", &config).run().expect(2).says(&["this build cannot mount"]);
+}

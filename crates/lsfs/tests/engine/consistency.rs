@@ -238,7 +238,7 @@ const EDGES: [(&str, &[&str]); 26] = [
     ("lsfs-proof", &["lsfs"]),
     ("lsfs-python", &["kvs", "lsfs", "lsfs-raft", "lsfs-tools"]),
     ("lsfs-raft", &["lsfs"]),
-    ("lsfs-terminal", &[]),
+    ("lsfs-terminal", &["lsfs-io"]),
     (
         "lsfs-tools",
         &[

@@ -33,7 +33,7 @@ pub(super) fn prepare(dir: &Path, store_url: &str) -> anyhow::Result<()> {
     let store = store_url.strip_prefix("file://").unwrap_or(store_url);
     let shares_store = !store.contains("://") && !Path::new(store).starts_with(std::path::absolute(dir)?);
     if !shares_store && let Some(bits) = unwanted_bits(dir.metadata()?.mode()) {
-        let mask = Mode::from_raw_mode(bits);
+        let mask = Mode::from_raw_mode(bits as _);
         umask(umask(mask) | mask);
     }
     Ok(())

@@ -10,6 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use lsfs_terminal::progress;
 use lsfs_terminal::summary::{Stopwatch, bytes_in_time, counted};
+use rustix::fs::Mode;
 use seekfs::{OpenFile, View};
 
 use super::ViewArgs;
@@ -106,9 +107,15 @@ async fn copy(file: &OpenFile, to: &Path, bar: &ProgressBar) -> anyhow::Result<(
 
 /// The permissions that this process takes away from new files.
 fn umask() -> u32 {
+    /// Without `/proc`, the mask is learned by setting one. That one is strict, since other threads may create files meanwhile.
+    static PROBED: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
+        let mask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+        rustix::process::umask(mask);
+        mask.as_raw_mode() as _
+    });
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    line.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or(0o022)
+    line.and_then(|mask| u32::from_str_radix(mask.trim(), 8).ok()).unwrap_or_else(|| *PROBED)
 }
 
 pub(super) async fn run(settings: &Settings, args: &GetArgs) -> anyhow::Result<()> {

@@ -24,7 +24,7 @@ use super::TIDY_EVERY;
 use super::exit::WrongUsage;
 use super::settings::Settings;
 use crate::config::{self, Config, MountOptions};
-use crate::mount::{ALL, Mount};
+use crate::mount::{ALL, Mount, check_supported};
 
 /// The name under which mount(8) looks for it.
 pub(super) const HELPER: &str = "mount.seekfs";
@@ -174,6 +174,7 @@ pub(super) fn start(
 
 pub(super) fn run(runtime: &Runtime, settings: &Settings, args: &MountArgs) -> anyhow::Result<()> {
     let (mut config, mut options) = (settings.config()?, args.mount_options());
+    check_supported(&options)?;
     if let Some(url) = options.bucket() {
         if url.endpoint.is_some() || config.s3_store().is_none() {
             config = settings.config_for(options.ns.as_deref())?;

@@ -120,6 +120,7 @@ async fn accept(listener: TcpListener, router: Router, mut stopped: oneshot::Rec
 
 pub(super) fn run(runtime: &Runtime, settings: &Settings, _: &ServeArgs) -> anyhow::Result<()> {
     let (config, stop) = (settings.config()?, StopRequest::install_for_server()?);
+    config.mount.iter().try_for_each(crate::mount::check_supported)?;
     let mut cached = match config.options().disk {
         Some((dir, _)) => format!("what was read is kept in {}", dir.display()),
         None => "nothing is kept over restarts without --cache-l2-segment-path".to_string(),

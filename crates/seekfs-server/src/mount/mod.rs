@@ -6,6 +6,7 @@
 //! **Invariants.** An inode stands for a path and its content, so the kernel's cache of it is never out of date. No thread that takes the
 //! kernel's requests waits for the store, and this process never uses its own mount.
 
+mod error;
 mod filesystem;
 mod hot;
 mod inodes;
@@ -27,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::config::MountOptions;
+pub use error::MountError;
 use filesystem::Files;
 use hot::HotFiles;
 use point::MountPoint;
@@ -39,33 +41,6 @@ pub const ALL: &str = "*";
 const READ_AHEAD_KIB: u32 = 1024;
 /// Threads that take the kernel's requests.
 const THREADS_MAX: usize = 8;
-
-/// Why nothing was mounted.
-#[derive(Debug, thiserror::Error)]
-pub enum MountError {
-    /// The version cannot be had.
-    #[error(transparent)]
-    Version(#[from] seekfs::Error),
-    /// The directory cannot be a mountpoint.
-    #[error("{}: {reason}", path.display())]
-    Point {
-        /// The directory.
-        path: PathBuf,
-        /// Why not, and what to do.
-        reason: String,
-    },
-    /// Another process serves it.
-    #[error("{0} is mounted already; unmount it first with: fusermount3 -u {0}")]
-    Busy(String),
-    /// The system refuses.
-    #[error("could not mount {}: {reason}; a mount needs /dev/fuse, and root or fusermount3 (the package fuse3)", path.display())]
-    System {
-        /// The directory.
-        path: PathBuf,
-        /// What the system says.
-        reason: String,
-    },
-}
 
 /// A mounted file system. It is unmounted on drop, also under readers: what they have open fails from then on.
 pub struct Mount {
@@ -140,6 +115,11 @@ impl Mount {
     pub fn description(&self) -> &str {
         &self.description
     }
+}
+
+/// Fails in a build without the mount.
+pub(crate) fn check_supported(_options: &MountOptions) -> Result<(), MountError> {
+    Ok(())
 }
 
 /// Where copies of hot files can be, or why there are none.

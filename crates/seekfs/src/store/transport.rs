@@ -101,7 +101,10 @@ impl Transport {
             // Many connections carry more than one of HTTP/2. reqwest's redirects would take the session token elsewhere.
             let builder = builder.http1_only().redirect(redirect::Policy::none());
             let builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
-            let builder = builder.connect_timeout(CONNECT_TIME).tcp_user_timeout(STALL_TIME);
+            let builder = builder.connect_timeout(CONNECT_TIME);
+            // reqwest would set a shorter one. Other systems have none, and each request is watched anyway.
+            #[cfg(target_os = "linux")]
+            let builder = builder.tcp_user_timeout(STALL_TIME);
             let builder = builder.pool_idle_timeout(IDLE_TIME);
             proxy.iter().cloned().fold(builder.tls_certs_merge(trusted.to_vec()), ClientBuilder::proxy)
         });

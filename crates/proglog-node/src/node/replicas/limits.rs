@@ -9,8 +9,11 @@ use crate::node::layout::BACKUP_HOLD_FILE;
 /// or takes large batches. With few partitions, all may do so at once.
 fn files_of(partitions: usize) -> usize {
     (partitions * FILES_OF_A_BUSY_ONE).min(partitions * 3 / 2 + FILES_OF_BUSY_ONES)
+        + partitions * UNMAPPED_FILES
 }
 
+/// The portable backend keeps a partition's locks and shared pages open, where Linux needs only their mappings.
+const UNMAPPED_FILES: usize = if lsfs::io::process::IS_PORTABLE { 5 } else { 0 };
 const FILES_OF_A_BUSY_ONE: usize = 16;
 const FILES_OF_BUSY_ONES: usize = 1024;
 /// A partition has five mappings, for its locks and shared pages, and Linux allows a process 65,530.

@@ -37,7 +37,7 @@ impl Workshop {
                     Threads::start_named("tables", 1)
                         .map_err(|error| TableError::Worker(error.to_string()))?,
                 );
-                thread.next().spawn(async { rustix::process::nice(NICENESS) });
+                thread.next().spawn(async { lsfs::io::process::lower_thread_priority(NICENESS) });
                 thread
             }
         };

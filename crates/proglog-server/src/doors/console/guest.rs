@@ -61,7 +61,7 @@ impl Guest {
     ) -> io::Result<Guest> {
         let thread = Threads::start_named(name, 1)?;
         // On Linux this is about the thread alone, and those that it starts to read the disk.
-        thread.next().spawn(async { rustix::process::nice(NICENESS) });
+        thread.next().spawn(async { lsfs::io::process::lower_thread_priority(NICENESS) });
         let paid_until = Mutex::new(Instant::now().checked_sub(SAVED).unwrap_or_else(Instant::now));
         Ok(Guest {
             thread,

@@ -141,8 +141,7 @@ impl Server {
         let mut handshakes = None;
         if listeners.iter().any(|(_, listener)| listener.tls.is_some()) {
             let threads = Threads::start_named("proglog-tls", 1)?;
-            // On Linux this is about the thread alone.
-            threads.next().spawn(async { rustix::process::nice(HANDSHAKE_NICENESS) });
+            threads.next().spawn(async { lsfs::io::process::lower_thread_priority(HANDSHAKE_NICENESS) });
             handshakes = Some(threads);
         }
         if let Some(oidc) = network.oidc.clone() {

@@ -59,7 +59,7 @@ type Services<'a> = Box<dyn FnOnce(&StoreOptions, Signers) -> anyhow::Result<Oth
 pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> anyhow::Result<()> {
     let begun = Instant::now();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
-        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
+        lsfs::io::process::end_with_parent()?;
     }
     let defaults = args.defaults()?;
     if args.bootstrap == Some(true) && !args.start_join_addrs.is_empty() {
@@ -304,8 +304,12 @@ fn watch(
 fn raise_open_files_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+    /// macOS has no hard limit, but may refuse a soft one above its `OPEN_MAX`.
+    const FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
+
     let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    let current = limit.maximum.or(limit.current.map(|files| files.max(FILES_WITHOUT_HARD_LIMIT)));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
 }
