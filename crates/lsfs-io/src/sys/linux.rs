@@ -9,8 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::atomic::AtomicU32;
 
-use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatxFlags};
-use rustix::io::{ReadWriteFlags, Result};
+use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, SeekFrom, StatxFlags};
+use rustix::io::{Errno, ReadWriteFlags, Result};
 use rustix::mm;
 use rustix::thread::futex;
 
@@ -135,6 +135,15 @@ pub(crate) fn allocate(file: &File, len: u64) -> Result<()> {
 
 pub(crate) fn punch_hole(file: &File, start: u64, len: u64) -> Result<()> {
     rustix::fs::fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, start, len)
+}
+
+/// The first hole from this position on. The last one never ends.
+pub(crate) fn next_hole(file: &File, position: u64) -> Result<Range<u64>> {
+    let start = rustix::fs::seek(file, SeekFrom::Hole(position))?;
+    match rustix::fs::seek(file, SeekFrom::Data(start)) {
+        Err(Errno::NXIO) => Ok(start..u64::MAX),
+        end => Ok(start..end?),
+    }
 }
 
 pub(crate) fn mount_id(file: &File, device: u64) -> Option<u64> {

@@ -127,6 +127,11 @@ pub(crate) fn punch_hole(_file: &File, _start: u64, _len: u64) -> Result<()> {
     Err(Errno::OPNOTSUPP)
 }
 
+/// `SEEK_HOLE` is not trusted: if it missed bytes that are only in a mapping so far, zeros would be written over them.
+pub(crate) fn next_hole(_file: &File, _position: u64) -> Result<Range<u64>> {
+    Err(Errno::OPNOTSUPP)
+}
+
 pub(crate) fn mount_id(_file: &File, _device: u64) -> Option<u64> {
     None
 }
