@@ -649,7 +649,9 @@ fn what_is_in_memory_is_read_without_waiting() {
         set.sync().unwrap();
         let first = set.try_read_range(pointers[0], 70_000..70_010).unwrap();
         // The first segment is written before anybody knows that entries are large.
-        assert_eq!(first.expect("in the page cache"), body(0, 100_000)[70_000..70_010]);
+        // The portable backend cannot tell what is in the page cache.
+        let expected = (!lsfs::io::process::IS_PORTABLE).then(|| body(0, 100_000)[70_000..70_010].to_vec());
+        assert_eq!(first.map(|bytes| bytes.to_vec()), expected);
         if set.stats().access == Access::Direct {
             // The system has nothing, so another thread should read it.
             assert!(set.try_read_range(pointers[20], 70_000..70_010).unwrap().is_none());

@@ -415,7 +415,8 @@ fn topics_are_made_while_there_are_files_for_them() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
     let mut command = lsfs_proof::command("sh");
-    command.args(["-c", "ulimit -n 96 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_proglog")]);
+    let files = if lsfs::io::process::IS_PORTABLE { 106 } else { 96 };
+    command.args(["-c", &format!("ulimit -n {files} && exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_proglog")]);
     let serving = Serving::spawn(command.args(["serve", "--data-dir", &data, "--rpc-port", "0"]));
     // Each connection is a file, too. These say nothing.
     let silent = [(); 10].map(|()| TcpStream::connect(&serving.server).unwrap());
@@ -437,6 +438,18 @@ fn topics_are_made_while_there_are_files_for_them() {
     }
     drop(silent);
     assert_eq!(serving.stop(), Some(0));
+}
+
+#[test]
+fn a_node_of_a_dev_cluster_ends_when_its_parent_is_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = lsfs_proof::command("sh");
+    command.args(["-c", "PROGLOG_ENDS_WITH_PARENT=yes \"$0\" \"$@\" & wait", env!("CARGO_BIN_EXE_proglog")]);
+    let mut parent = Serving::spawn(command.args(["serve", "--rpc-port", "0", "--data-dir"]).arg(dir.path()));
+    let is_running = || proglog::node::is_in_use(&lsfs::Env::default(), dir.path());
+    assert!(is_running());
+    parent.process.kill().unwrap();
+    super::secure::wait("the node has ended", || !is_running());
 }
 
 #[test]

@@ -191,6 +191,7 @@ async fn schemas_wait_for_the_upgrade_of_all_nodes_and_leave_out_ids_that_may_be
     assert!(old.node.set_policy(policy).await.unwrap_err().to_string().contains("level 8"));
     old.node.meta().write(&MetaCommand::SkipNumbers).await.unwrap();
     old.stop().await;
+    super::running::rule_out_snapshots_if_portable(dir.path());
     let new = Running::join(dir.path(), "n1", &[]).await;
     super::running::until("it has the level", async || new.node.meta().read(MetaState::level) >= 8).await;
     converse(&new, r#"POST /subjects/a/versions {"schema":"'int'"} -> {"id":10001}"#).await;

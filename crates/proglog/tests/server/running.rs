@@ -194,3 +194,10 @@ pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut is_so: impl 
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
+
+/// The portable backend takes each restart for a possible rollback, and skips ids, unless the operator rules that out.
+pub(crate) fn rule_out_snapshots_if_portable(dir: &std::path::Path) {
+    if lsfs::io::process::IS_PORTABLE {
+        std::fs::write(dir.join("no-snapshots"), "").unwrap();
+    }
+}

@@ -172,6 +172,7 @@ async fn a_backup_gives_producers_new_ids_at_its_first_start() {
         let running = Running::start(&backup).await;
         ids.push(Transactional::new(&running, "id", 1000).await.producer.id);
         running.stop().await;
+        crate::running::rule_out_snapshots_if_portable(&backup);
     }
     assert!(ids[0] != ids[1] && ids[1] == ids[2], "{ids:?}");
 }
