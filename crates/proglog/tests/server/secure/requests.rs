@@ -123,6 +123,21 @@ async fn each_request_of_kafka_needs_its_rules() {
     needs!(["group:queue, delete", "t, consume"], 0, DeleteShareGroupOffsetsRequest, group_id: name("queue"), topics: one!(delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic, topic_name: name("t")));
     needs!(["group:queue, consume", "t, describe"], 1, ShareGroupHeartbeatRequest, group_id: name("queue"), member_id: name("m"), subscribed_topic_names: Some(vec![name("t")]));
     needs!(["group:queue, describe", "t, describe"], 1, ShareGroupDescribeRequest, group_ids: vec![name("queue")]);
+    let topics = one!(share_fetch_request::FetchTopic, topic_id: id, partitions: one!());
+    let opening = with!(ShareFetchRequest, group_id: Some(name("queue")), member_id: Some(name("m")), max_records: 1, topics: topics);
+    checked.insert(check_kafka(&running, &["group:queue, consume", "t, consume"], 1, opening.clone()).await);
+    let batches = one!(share_acknowledge_request::AcknowledgementBatch, acknowledge_types: vec![1]);
+    let partitions = one!(share_acknowledge_request::AcknowledgePartition, acknowledgement_batches: batches);
+    let topics = one!(share_acknowledge_request::AcknowledgeTopic, topic_id: id, partitions: partitions);
+    let accepting = with!(ShareAcknowledgeRequest, group_id: Some(name("queue")), member_id: Some(name("m")), share_session_epoch: 1, topics: topics);
+    let asked = async || {
+        let mut stream = connect(&running).await;
+        ask(&mut stream, 1, &opening).await.unwrap();
+        format!("{:?}", ask(&mut stream, 1, &accepting).await.unwrap())
+    };
+    let is_denied = |answer: &str| answer.contains("error_code: 29") || answer.contains("error_code: 30");
+    check(&running, &["group:queue, consume", "t, consume"], asked, is_denied).await;
+    checked.insert(ShareAcknowledgeRequest::KEY);
     needs!(["transaction:x, describe"], 2, FindCoordinatorRequest, key: name("x"), key_type: 1);
     needs!(["transaction:x, produce"], 4, InitProducerIdRequest, transactional_id: Some(name("x")), transaction_timeout_ms: 1000);
     needs!(["transaction:x, produce", "t, produce"], 3, AddPartitionsToTxnRequest, v3_and_below_transactional_id: name("x"), v3_and_below_topics: one!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: name("t"), partitions: one!()));
