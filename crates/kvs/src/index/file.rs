@@ -167,7 +167,7 @@ impl PageFile {
         })
     }
 
-    /// Gives the space of places back to the file system. They then read as zeros, which is not a valid page.
+    /// Gives the space of places back to the file system, if it can take it. They then read as zeros, which is not a valid page.
     pub(super) fn release(&self, places: &[Range<u32>]) -> Result<()> {
         for range in places {
             let bytes = position_of(range.start)..position_of(range.end);

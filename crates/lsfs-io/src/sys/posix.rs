@@ -23,7 +23,7 @@ pub(crate) const DIRECT: Option<OFlags> = None;
 pub(crate) const METADATA_ONLY: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK);
 /// On macOS, `msync` leaves the bytes in the drive's cache.
 pub(crate) const MSYNC_IS_DURABLE: bool = false;
-/// The codes of a `SIGBUS` for a page that cannot be read. Systems differ in which one they send.
+/// The codes of a `SIGBUS` for a page that cannot be read. macOS on arm64 always sends `BUS_ADRALN`.
 pub(crate) const PAGE_FAILURE_CODES: &[c_int] = &[libc::BUS_ADRALN, libc::BUS_ADRERR, libc::BUS_OBJERR];
 
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
