@@ -57,7 +57,7 @@ pub(super) struct Lag {
     pub(super) uncommitted: usize,
     /// Only for a share group.
     #[serde(flatten)]
-    usage: Option<ShareUsage>,
+    pub(super) usage: Option<ShareUsage>,
     /// Times and lags in milliseconds, one a minute once there are many.
     #[serde(skip)]
     pub(super) hour: Vec<(i64, i64)>,

@@ -123,6 +123,8 @@ async fn each_request_of_kafka_needs_its_rules() {
     needs!(["group:queue, delete", "t, consume"], 0, DeleteShareGroupOffsetsRequest, group_id: name("queue"), topics: one!(delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic, topic_name: name("t")));
     needs!(["group:queue, consume", "t, describe"], 1, ShareGroupHeartbeatRequest, group_id: name("queue"), member_id: name("m"), subscribed_topic_names: Some(vec![name("t")]));
     needs!(["group:queue, describe", "t, describe"], 1, ShareGroupDescribeRequest, group_ids: vec![name("queue")]);
+    needs!(["group:queue, consume", "t, consume"], 1, ShareFetchRequest, group_id: Some(name("queue")), member_id: Some(name("m")), max_records: 1, topics: one!(share_fetch_request::FetchTopic, topic_id: id, partitions: one!()));
+    needs!(["group:queue, consume"], 1, ShareAcknowledgeRequest, group_id: Some(name("queue")), member_id: Some(name("m")), share_session_epoch: 1);
     needs!(["transaction:x, describe"], 2, FindCoordinatorRequest, key: name("x"), key_type: 1);
     needs!(["transaction:x, produce"], 4, InitProducerIdRequest, transactional_id: Some(name("x")), transaction_timeout_ms: 1000);
     needs!(["transaction:x, produce", "t, produce"], 3, AddPartitionsToTxnRequest, v3_and_below_transactional_id: name("x"), v3_and_below_topics: one!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: name("t"), partitions: one!()));
