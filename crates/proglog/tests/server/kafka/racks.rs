@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use fetch_request::FetchPartition;
 use fetch_response::PartitionData;
 use proglog_node::node::Defaults;
@@ -154,7 +155,6 @@ async fn a_follower_that_hangs_or_is_removed_loses_its_consumers() {
     expect(&third.server, in_rack(3, from(2)), ("nothing", -1)).await;
     expect(leader, in_rack(3, from(0)), ("nothing", 3)).await;
 
-    use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
     let partitions = one!(ReassignablePartition, replicas: Some(vec![1.into(), 2.into()]));
     let topics = one!(ReassignableTopic, name: name("t"), partitions: partitions);
     let moved = call(leader, 0, with!(AlterPartitionReassignmentsRequest, topics: topics)).await;
@@ -171,7 +171,6 @@ async fn a_follower_serves_under_a_new_leader_but_not_without_one() {
     let (first, second, third) = cluster(dir.path(), true).await;
     let old_epoch = epoch_at(&first.address()).await;
     first.stop().await;
-    // The next replica is the preferred leader now.
     let (leader, follower) = (&second.server.clone(), &third.server);
     until("the second node takes a record", async || {
         let _in_election = proglog(&["cluster", "transfer", "t/0", "n2", "--server", leader]).output();
