@@ -15,6 +15,7 @@ ENTRYPOINT ["lsfs"]
 
 FROM scratch
 COPY --from=build /opt/lsfs/lsfs /lsfs
+COPY --from=build /opt/lsfs/share/doc/lsfs/LICENSE-* /opt/lsfs/share/doc/lsfs/THIRD-PARTY-NOTICES /licenses/
 # For buckets and webhooks with TLS.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=65532:65532 /opt/data /data

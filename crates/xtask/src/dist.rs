@@ -8,8 +8,8 @@ use std::{env, fs};
 
 use crate::image::CERTIFICATES;
 use crate::packages::Packer;
-use crate::system::{Result, enter_workspace, has, run, triple};
-use crate::{materials, wheels};
+use crate::system::{Result, c_compiler, enter_workspace, has, run, triple};
+use crate::wheels;
 
 /// As Rust calls them, and as Debian and container images do.
 const PROCESSORS: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
@@ -54,7 +54,7 @@ pub(crate) fn dist(given: Option<&Path>) -> Result<()> {
             false => left_out
                 .push(format!("the wheel for {processor}: it needs `pip install 'maturin[zig]' wheel`")),
         }
-        packer.finish(&materials::of(&triple(processor))?)?;
+        packer.finish()?;
     }
     if has("maturin") {
         wheels::source(&target, &out)?;
@@ -69,7 +69,7 @@ pub(crate) fn dist(given: Option<&Path>) -> Result<()> {
 
 /// What keeps this machine from building for another processor.
 fn lacks(processor: &str) -> Option<String> {
-    let (triple, compiler) = (triple(processor), format!("{processor}-linux-gnu-gcc"));
+    let (triple, compiler) = (triple(processor), c_compiler(processor));
     let library = run(Command::new("rustc").args(["--print", "target-libdir", "--target", &triple]));
     match library.is_ok_and(|dir| Path::new(dir.trim()).exists()) {
         false => Some(format!("it needs `rustup target add {triple}`, and {compiler}")),
@@ -95,7 +95,7 @@ fn build(target: &Path, processor: &str) -> Result<PathBuf> {
     cargo.args(["--", "-C", "link-arg=-Wl,-z,pack-relative-relocs"]);
     if processor != env::consts::ARCH {
         let variable = format!("CARGO_TARGET_{}_LINKER", triple.to_uppercase().replace('-', "_"));
-        cargo.env(variable, format!("{processor}-linux-gnu-gcc"));
+        cargo.env(variable, c_compiler(processor));
     }
     // In a static binary, `getrandom` does not find the system call by itself, and would need /dev/urandom.
     run(cargo.env("RUSTFLAGS", r#"-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom""#))?;

@@ -2,12 +2,11 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::system::{Result, run};
+use crate::system::{Result, VERSION, run};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const USER: u32 = 65532;
 /// The public authorities in Debian's `ca-certificates`, for buckets and webhooks. The machine's own bundle may also have private ones.
 pub(crate) const CERTIFICATES: &str = "/usr/share/ca-certificates/mozilla";
@@ -60,7 +59,13 @@ fn tar(action: &str, archive: &Path, owner: u32, dir: &Path, names: &[&str]) -> 
 }
 
 /// Writes the image `lsfs:VERSION` to `archive`, by way of the new folder `work`. `architecture` is `amd64` or `arm64`.
-pub(crate) fn write_image(binary: &Path, architecture: &str, work: &Path, archive: &Path) -> Result<()> {
+pub(crate) fn write_image(
+    binary: &Path,
+    licences: &[PathBuf],
+    architecture: &str,
+    work: &Path,
+    archive: &Path,
+) -> Result<()> {
     let (root, layout, layer) = (work.join("root"), work.join("layout"), work.join("layer"));
     for dir in
         [root.join("data"), root.join("etc/ssl/certs"), root.join("licenses"), layout.join("blobs/sha256")]
@@ -75,8 +80,8 @@ pub(crate) fn write_image(binary: &Path, architecture: &str, work: &Path, archiv
     let bundle =
         authorities.iter().map(|path| Ok(fs::read_to_string(path)? + "\n")).collect::<Result<String>>()?;
     fs::write(root.join("etc/ssl/certs/ca-certificates.crt"), bundle)?;
-    for name in ["LICENSE-APACHE", "LICENSE-MIT"] {
-        fs::copy(name, root.join("licenses").join(name))?;
+    for file in licences {
+        fs::copy(file, root.join("licenses").join(file.file_name().ok_or("a licence needs a name")?))?;
     }
     tar("-cf", &layer, 0, &root, &["etc", "licenses", "lsfs"])?;
     tar("-rf", &layer, USER, &root, &["data"])?;

@@ -4,6 +4,7 @@ mod dist;
 mod fuzz;
 mod image;
 mod materials;
+mod notices;
 mod packages;
 mod queue;
 mod schedule;

@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::image::write_image;
-use crate::system::{Result, run};
+use crate::materials::{bill, components};
+use crate::notices::{NOTICES_FILE, notices};
+use crate::system::{Result, VERSION, run};
 
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const PROGRAM_MANIFEST: &str = "crates/lsfs-cli/Cargo.toml";
+const DOCUMENTS: &str = "usr/share/doc/lsfs";
 const LINKS: [&str; 5] = ["kvs", "proglog", "seekfs", "seekfs-ctl", "seekfs-daemon"];
 
 /// Packs the binary of one processor.
@@ -49,8 +52,9 @@ impl Packer {
             }
         }
         for name in ["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"] {
-            put(root.join("usr/share/doc/lsfs").join(name), fs::read(name)?)?;
+            put(root.join(DOCUMENTS).join(name), fs::read(name)?)?;
         }
+        put(root.join(DOCUMENTS).join(NOTICES_FILE), notices(&[PROGRAM_MANIFEST], processor)?)?;
         put(root.join("usr/lib/systemd/system/lsfs.service"), fs::read("deploy/systemd/lsfs.service")?)?;
         let settings = lsfs(&["config", "--data-dir", "/var/lib/lsfs"])?.replace("  # from --data-dir", "");
         let settings = settings.split_inclusive('\n').filter(|line| !line.starts_with("# The file:"));
@@ -78,7 +82,15 @@ impl Packer {
 
     pub(crate) fn image(&self, architecture: &str) -> Result<()> {
         let archive = self.out.join(format!("{}.oci.tar", self.name()));
-        write_image(&self.root.join("usr/bin/lsfs"), architecture, &self.work.join("image"), &archive)
+        let licences =
+            ["LICENSE-APACHE", "LICENSE-MIT", NOTICES_FILE].map(|name| self.root.join(DOCUMENTS).join(name));
+        write_image(
+            &self.root.join("usr/bin/lsfs"),
+            &licences,
+            architecture,
+            &self.work.join("image"),
+            &archive,
+        )
     }
 
     pub(crate) fn debian(&self, architecture: &str) -> Result<()> {
@@ -111,7 +123,8 @@ impl Packer {
     }
 
     /// Writes the bill of materials, and clears up.
-    pub(crate) fn finish(self, materials: &str) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
+        let materials = bill(&components(PROGRAM_MANIFEST, self.processor)?);
         put(self.out.join(format!("{}.cdx.json", self.name())), materials)?;
         Ok(fs::remove_dir_all(self.work)?)
     }

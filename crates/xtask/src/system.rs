@@ -4,6 +4,8 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Runs a program that must succeed, and returns what it has printed.
@@ -44,4 +46,9 @@ pub(crate) fn has(program: &str) -> bool {
 /// What Rust calls Linux on a processor.
 pub(crate) fn triple(processor: &str) -> String {
     format!("{processor}-unknown-linux-gnu")
+}
+
+/// The C compiler and linker for Linux on a processor.
+pub(crate) fn c_compiler(processor: &str) -> String {
+    if processor == env::consts::ARCH { "cc".to_string() } else { format!("{processor}-linux-gnu-gcc") }
 }

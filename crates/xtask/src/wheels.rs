@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::system::{Result, run, triple};
+use crate::notices::{NOTICES_FILE, notices};
+use crate::packages::PROGRAM_MANIFEST;
+use crate::system::{Result, c_compiler, run, triple};
 
 fn maturin(target: &Path, command: &str, out: &Path) -> Command {
     let mut maturin = Command::new("maturin");
@@ -27,21 +29,18 @@ pub(crate) fn wheel(target: &Path, out: &Path, binary: &Path, processor: Option<
                 &triple(processor),
             ]);
             // zig would link an unwinder of its own. Python ends daemon threads with that of the system, and the two together crash.
-            let compiler = if processor == std::env::consts::ARCH {
-                "cc".to_string()
-            } else {
-                format!("{processor}-linux-gnu-gcc")
-            };
-            let unwinder = run(Command::new(compiler).arg("-print-file-name=libgcc_s.so.1"))?;
+            let unwinder = run(Command::new(c_compiler(processor)).arg("-print-file-name=libgcc_s.so.1"))?;
             build.args(["--", "-C", &format!("link-arg={}", unwinder.trim())])
         }
         None => build.args(["--compatibility", "linux"]),
     };
     run(&mut build)?;
+    let manifests = [PROGRAM_MANIFEST, "crates/lsfs-python/Cargo.toml"];
+    fs::write(work.join(NOTICES_FILE), notices(&manifests, processor.unwrap_or(std::env::consts::ARCH))?)?;
     // The command takes the place of python/wheel/scripts/lsfs.
-    const REPACK: &str =
-        r#"wheel unpack ./*.whl && cp "$0" lsfs-*/*.data/scripts/lsfs && wheel pack -d .. lsfs-*/"#;
-    run(Command::new("sh").args(["-c", REPACK]).arg(binary).current_dir(&work))?;
+    const REPACK: &str = r#"wheel unpack ./*.whl && cp "$0" lsfs-*/*.data/scripts/lsfs &&
+        cp "$1" lsfs-*/*.dist-info/licenses/ && wheel pack -d .. lsfs-*/"#;
+    run(Command::new("sh").args(["-c", REPACK]).arg(binary).arg(NOTICES_FILE).current_dir(&work))?;
     Ok(fs::remove_dir_all(work)?)
 }
 
