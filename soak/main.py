@@ -21,11 +21,12 @@ from clients import S3, Churn, Client, Console, Events, Fsspec, Group, Grpc, His
 from cluster import STORE_URL, Cluster, Node
 from health import HealthWatch, expect_healthy_when_idle
 from processes import Failed, Process, expect, run, until
+from queues import Queue
 from tables import Schemas
 
 # Each comes after those that it needs.
 CLIENTS: list[type[Client]] = [Replay, Events, State, Group, History, Grpc, Publisher, S3, Fsspec, Mount, Console]
-CLIENTS += [Java, Librdkafka, Franz, Schemas, Churn]
+CLIENTS += [Java, Librdkafka, Franz, Schemas, Churn, Queue]
 BEGUN = time.monotonic()
 # What a process may have more in the last quarter of its life than in the second: a factor, and on top of it.
 GROWTH = {
@@ -186,15 +187,16 @@ def suffer_disaster(cluster: Cluster, clients: list[Client]) -> None:
 def soak(arguments: argparse.Namespace, kinds: list[type[Client]]) -> None:
     say(f"seed {arguments.seed}, {arguments.minutes:g} minutes, from {time.strftime('%T')}")
     cluster = Cluster(arguments.binary, arguments.earlier or arguments.binary, arguments.s3_server)
-    # An earlier release may lack transactions, schemas and tables, and their clients then start after the upgrade.
-    late: list[type[Client]] = [kind for kind in kinds if issubclass(kind, Application | Schemas | Churn)]
+    # An earlier release may lack transactions, schemas, tables and queues, whose clients then start after the upgrade.
+    late: list[type[Client]] = [kind for kind in kinds if issubclass(kind, Application | Schemas | Churn | Queue)]
     clients = all_clients.start(cluster, [kind for kind in kinds if kind not in late])
     watch = HealthWatch(cluster, clients)
     watch.start()
     try:
         if not arguments.earlier or "tables" in run(arguments.earlier, "proglog", "--help").split():
-            clients += all_clients.start(cluster, late)
-            late = []
+            ready = [kind for kind in late if kind is not Queue or not arguments.earlier]
+            clients += all_clients.start(cluster, ready)
+            late = [kind for kind in late if kind not in ready]
         wait_for_calm(cluster, clients)
         if arguments.earlier or "upgrade" in arguments.faults:
             for number in [2, 0, 1]:
