@@ -45,6 +45,7 @@ public class Tools {
         Exit.setExitProcedure(end);
         Exit.setHaltProcedure(end);
         field("org.apache.kafka.tools.consumer.ConsoleConsumer", "messageCount").set(null, 0);
+        field("org.apache.kafka.tools.consumer.ConsoleShareConsumer", "messageCount").set(null, 0);
         new Thread(() -> {
             try {
                 Class.forName(tool).getMethod("main", String[].class).invoke(null, (Object) arguments);

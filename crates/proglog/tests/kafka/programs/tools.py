@@ -9,7 +9,7 @@ import sys
 from collections import Counter
 
 from cluster import JVM, brokers, three_nodes
-from toolbox import killed_move, operations, records
+from toolbox import killed_move, operations, queues, records
 from toolbox.session import Session, start_jvm
 from toolbox.views import lines
 
@@ -27,6 +27,8 @@ CHAPTERS = [
     operations.placement,
     operations.passwords,
     operations.acls,
+    queues.consumers,
+    queues.groups,
     operations.with_a_dead_node,
 ]
 KAFKA_SETTINGS = {
@@ -38,6 +40,9 @@ KAFKA_SETTINGS = {
     "group.initial.rebalance.delay.ms": "0",
     "group.consumer.assignment.interval.ms": "0",
     "group.consumer.assignor.offload.enable": "false",
+    "group.share.assignment.interval.ms": "0",
+    "group.share.assignor.offload.enable": "false",
+    "share.coordinator.state.topic.num.partitions": "1",
     "log.cleaner.dedupe.buffer.size": "4194304",
     "controller.quorum.append.linger.ms": "0",
     "broker.heartbeat.interval.ms": "500",

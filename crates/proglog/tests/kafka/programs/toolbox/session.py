@@ -17,6 +17,7 @@ CLASSES = {
     "configs": "ConfigCommand",
     "console-consumer": "consumer.ConsoleConsumer",
     "console-producer": "ConsoleProducer",
+    "console-share-consumer": "consumer.ConsoleShareConsumer",
     "consumer-groups": "consumer.group.ConsumerGroupCommand",
     "consumer-perf-test": "ConsumerPerformance",
     "delete-records": "DeleteRecordsCommand",
@@ -29,11 +30,14 @@ CLASSES = {
     "metadata-quorum": "MetadataQuorumCommand",
     "producer-perf-test": "ProducerPerformance",
     "reassign-partitions": "reassign.ReassignPartitionsCommand",
+    "share-consumer-perf-test": "ShareConsumerPerformance",
+    "share-groups": "consumer.group.ShareGroupCommand",
     "streams-application-reset": "StreamsResetter",
     "topics": "TopicCommand",
     "transactions": "TransactionsCommand",
     "verifiable-consumer": "VerifiableConsumer",
     "verifiable-producer": "VerifiableProducer",
+    "verifiable-share-consumer": "VerifiableShareConsumer",
 }
 PATIENCE = 60
 MARKS = "marks"
