@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+mod group_settings;
 mod groups;
 mod health;
 mod tables;
 mod topics;
 mod transactions;
 
+pub use group_settings::{AlterGroupSettings, GroupSettingValues};
 pub use groups::{
     ClusterMetrics, DeleteOffsets, DeletedOffsets, GroupDescription, GroupList, GroupOverview,
     GroupPartition, OffsetChange, OffsetChanges, ResetOffsets,

@@ -43,7 +43,7 @@ pub struct Joining {
 }
 
 impl Joining {
-    fn says(&self, protocol: &str) -> Option<&Bytes> {
+    pub(super) fn says(&self, protocol: &str) -> Option<&Bytes> {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, says)| says)
     }
 
@@ -81,6 +81,19 @@ pub struct Assigned {
     pub protocol_type: String,
     pub protocol: String,
     pub assignment: Bytes,
+}
+
+/// A classic group at the moment of its upgrade.
+#[derive(Debug, Default)]
+pub(super) struct ClassicSnapshot {
+    pub(super) generation: i32,
+    pub(super) protocol: String,
+    /// Each with its last assignment.
+    pub(super) members: Vec<(Joining, Bytes)>,
+}
+
+pub(super) fn millis(duration: Duration) -> i32 {
+    i32::try_from(duration.as_millis()).unwrap_or(i32::MAX)
 }
 
 /// Where an answer goes.
@@ -195,7 +208,7 @@ impl Group {
             let expires = now + session_timeout;
             (member.id.clone(), Member { joining, assignment, expires, join_answer: None, sync_answer: None })
         };
-        Group {
+        let mut group = Group {
             generation: saved.number,
             protocol_type: saved.protocol_type.clone(),
             protocol: saved.protocol.clone(),
@@ -203,7 +216,30 @@ impl Group {
             phase: Phase::Stable,
             members: saved.members.iter().map(member).collect(),
             promised: BTreeMap::new(),
+        };
+        if group.is_leaderless() {
+            group.rebalance(now);
         }
+        group
+    }
+
+    /// Whether it was just converted from a group of KIP-848. Its members were not told its protocol then.
+    fn is_leaderless(&self) -> bool {
+        self.has_members() && self.leader.is_empty()
+    }
+
+    pub(super) fn snapshot(&self) -> ClassicSnapshot {
+        let members = self.members.values().map(|member| (member.joining.clone(), member.assignment.clone()));
+        ClassicSnapshot {
+            generation: self.generation,
+            protocol: self.protocol.clone(),
+            members: members.collect(),
+        }
+    }
+
+    /// Ends a group that was upgraded. The members that wait join again.
+    pub(super) fn dissolve(mut self) {
+        self.members.values_mut().for_each(|member| member.turn_away(GroupFault::Rebalancing));
     }
 
     /// Memory that the group takes.
@@ -244,7 +280,7 @@ impl Group {
         (kind, name): (Option<&str>, Option<&str>),
     ) -> Result<(), GroupFault> {
         let fits = kind.is_none_or(|kind| kind == self.protocol_type)
-            && name.is_none_or(|name| name == self.protocol);
+            && name.is_none_or(|name| name == self.protocol || self.is_leaderless());
         if fits { Ok(()) } else { Err(GroupFault::Protocol) }
     }
 
@@ -261,7 +297,6 @@ impl Group {
 
     /// The generation as the meta log should have it.
     pub(crate) fn saved_generation(&self) -> Generation {
-        let millis = |duration: Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
         let members = self.members.iter().map(|(id, member)| GroupMember {
             id: id.clone(),
             instance_id: member.joining.instance_id.clone().unwrap_or_default(),

@@ -1,17 +1,21 @@
 //! Coordinates the groups of KIP-848. All that a member is told is in the meta log first; only its session is in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use proglog_wire::checksum::crc32c;
 use proglog_wire::threads::lock;
-use regex::bytes::{Regex, RegexBuilder};
 use tokio::time::Instant;
 
+use super::group::ClassicSnapshot;
+use super::pattern::whole_pattern;
 use super::reconciling::{Heartbeat, JOINS, Topics};
 use super::{Coordinator, GROUP_BYTES_MAX, GroupFault};
-use crate::meta::{AssignedChange, AssignedGroup, AssignedMember, MetaState, Place, TRANSACTION_LEVEL};
+use crate::meta::{
+    AssignedChange, AssignedGroup, AssignedMember, GenerationStamp, GroupChange, MetaState, Place,
+    TRANSACTION_LEVEL,
+};
 
 /// What the members of all such groups can take of the meta log's state.
 const BYTES_MAX: usize = 16 << 20;
@@ -19,9 +23,6 @@ const BYTES_MAX: usize = 16 << 20;
 const MEMBER_BYTES: usize = 128;
 const TEXT_BYTES: usize = 4;
 const PARTITION_BYTES: usize = 20;
-/// Of a pattern, and of what it is compiled to.
-const PATTERN_BYTES_MAX: usize = 4 << 10;
-const COMPILED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(super) struct Heartbeats {
@@ -47,6 +48,7 @@ struct Sessions {
 #[derive(Clone, Copy)]
 struct Session {
     heard_at: Instant,
+    /// For a classic member, also since when it should join again.
     revoking_since: Option<Instant>,
     /// [`MetaState::changes`] when its topics were last looked up.
     changes: Option<u64>,
@@ -68,20 +70,6 @@ pub struct Heard {
     pub is_waiting: bool,
 }
 
-/// A pattern that whole names must fit.
-pub fn whole_pattern(pattern: &str) -> Result<Regex, GroupFault> {
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(GroupFault::Pattern(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
-    }
-    // As in Kafka, classes have only ASCII.
-    let build =
-        |pattern: &str| RegexBuilder::new(pattern).unicode(false).size_limit(COMPILED_BYTES_MAX).build();
-    // First alone, since its brackets could close the one around it.
-    build(pattern)
-        .and_then(|_| build(&format!("^(?:{pattern})$")))
-        .map_err(|error| GroupFault::Pattern(error.to_string()))
-}
-
 fn text_bytes<'a>(texts: impl IntoIterator<Item = &'a String>) -> usize {
     texts.into_iter().map(|text| TEXT_BYTES + text.len()).sum()
 }
@@ -89,14 +77,15 @@ fn text_bytes<'a>(texts: impl IntoIterator<Item = &'a String>) -> usize {
 /// What the members of a group have said.
 fn said_bytes(group: &AssignedGroup) -> usize {
     let of_member = |(id, member): (&String, &AssignedMember)| {
-        let AssignedMember { client_id, instance_id, rack, subscription, .. } = member;
+        let AssignedMember { client_id, instance_id, rack, subscription, classic, .. } = member;
         MEMBER_BYTES
             + text_bytes(
                 [id, client_id, &subscription.pattern]
                     .into_iter()
                     .chain(instance_id)
                     .chain(rack)
-                    .chain(&subscription.topics),
+                    .chain(&subscription.topics)
+                    .chain(classic.iter().flat_map(|classic| &classic.protocols)),
             )
     };
     group.members.iter().map(of_member).sum()
@@ -122,9 +111,23 @@ impl Coordinator {
         Ok(sessions)
     }
 
+    /// Notes that a classic member lives. A join also restarts its rebalance timeout.
+    pub(super) fn renew_session(
+        &self,
+        id: &str,
+        member_id: &str,
+        has_joined: bool,
+    ) -> Result<(), GroupFault> {
+        let mut sessions = self.sessions()?;
+        let session = sessions.all.entry((id.to_string(), member_id.to_string())).or_default();
+        session.heard_at = Instant::now();
+        session.revoking_since.take_if(|_| has_joined);
+        Ok(())
+    }
+
     /// Lets a member join, stay or leave. It `sees` only some topics.
     pub async fn hear(
-        &self,
+        self: &Arc<Self>,
         id: &str,
         beat: Heartbeat,
         sees: impl Fn(&str) -> bool,
@@ -142,9 +145,8 @@ impl Coordinator {
             return Ok(Heard { epoch: beat.epoch, partitions: None, is_waiting: false });
         }
         self.check_room_for(id)?;
-        if self.has_members(id) {
-            return Err(GroupFault::Classic);
-        }
+        let turn = self.heartbeats.turn(id).await;
+        let upgrade = if beat.epoch == JOINS { self.plan_upgrade(id)? } else { None };
         let hear = |group: &mut AssignedGroup, topics: &Topics| {
             let before = group
                 .members
@@ -164,7 +166,16 @@ impl Coordinator {
             group.hear(&beat, matched, topics)?;
             Ok((before, group.members.get(&beat.member_id).filter(|_| beat.epoch >= JOINS).cloned()))
         };
-        let (before, after) = self.change(id, hear).await?;
+        let upgrades = upgrade.is_some();
+        let (before, after) = self.change_in_turn(id, upgrade, hear).await?;
+        if upgrades {
+            tracing::info!(
+                group = id,
+                "a member has group.protocol=consumer, so the server assigns the partitions from now on"
+            );
+            self.follow_conversion(id);
+        }
+        drop(turn);
         let mut sessions = self.sessions()?;
         let session = sessions.all.entry(key).or_default();
         (session.heard_at, session.changes) = (Instant::now(), changes);
@@ -178,13 +189,13 @@ impl Coordinator {
         Ok(Heard { epoch, partitions: is_news.then(|| granted.into_keys().collect()), is_waiting })
     }
 
-    /// Changes a copy of a group, and writes what is different.
-    async fn change<T>(
+    /// Changes a copy of a group, and writes what is different, together with its upgrade. The caller has the group's turn.
+    pub(super) async fn change_in_turn<T>(
         &self,
         id: &str,
+        upgrade: Option<(GenerationStamp, ClassicSnapshot)>,
         change: impl FnOnce(&mut AssignedGroup, &Topics) -> Result<T, GroupFault>,
     ) -> Result<T, GroupFault> {
-        let _turn = self.heartbeats.turn(id).await;
         let (before, topics, level) = self.meta.read(|state| {
             let topics = state.topics().map(|(name, topic)| (name.to_string(), (topic.id, topic.partitions)));
             (state.assigned_groups().get(id).cloned().unwrap_or_default(), topics.collect(), state.level())
@@ -193,7 +204,9 @@ impl Coordinator {
             return Err(GroupFault::Level);
         }
         let mut group = before.clone();
-        let result = match change(&mut group, &topics) {
+        let (upgrades, classic) = upgrade.unzip();
+        let upgraded = classic.map_or(Ok(()), |classic| group.upgrade(classic, &topics));
+        let result = match upgraded.and_then(|()| change(&mut group, &topics)) {
             // A member that is turned away gives up its partitions, so no former leader may say that.
             Err(fault) => return self.confirm().await.and(Err(fault)),
             Ok(result) if group == before => return Ok(result),
@@ -206,10 +219,19 @@ impl Coordinator {
         let gone =
             before.members.keys().filter(|member| !group.members.contains_key(*member)).cloned().collect();
         group.members.retain(|id, member| before.members.get(id) != Some(member));
-        let change = AssignedChange::Members { id: id.to_string(), now_ms: self.now_ms(), group, gone };
-        // If it is refused, an earlier change that was given up has arrived after all.
-        self.meta.change_here(&change).await?.map_err(|_| GroupFault::Unavailable)?;
-        Ok(result)
+        let (id, now_ms, classic) = (id.to_string(), self.now_ms(), group.classic_members());
+        let is_written = match classic.is_empty() && upgrades.is_none() {
+            true => {
+                self.meta.change_here(&AssignedChange::Members { id, now_ms, group, gone }).await?.is_ok()
+            }
+            false => self
+                .meta
+                .change_here(&GroupChange::Members { id, now_ms, group, gone, classic, upgrades })
+                .await?
+                .is_ok(),
+        };
+        // If it is refused, an earlier change that was given up, or a classic generation, has arrived meanwhile.
+        if is_written { Ok(result) } else { Err(GroupFault::Unavailable) }
     }
 
     fn take_room(&self, had: usize, wanted: usize) -> Result<(), GroupFault> {
@@ -229,7 +251,8 @@ impl Coordinator {
                 group.assign(topics);
                 Ok(())
             };
-            if self.change(&id, remove).await.is_ok() {
+            let _turn = self.heartbeats.turn(&id).await;
+            if self.change_in_turn(&id, None, remove).await.is_ok() {
                 tracing::info!(group = id, members = ?late, "members have not answered in time, and are removed");
             }
         }
@@ -246,8 +269,15 @@ impl Coordinator {
                 for (member_id, member) in &group.members {
                     let key = (id.clone(), member_id.clone());
                     let mut session = known.remove(&key).unwrap_or_default();
-                    session.revoking_since = (!member.revoked.is_empty())
-                        .then(|| session.revoking_since.unwrap_or_else(Instant::now));
+                    let (timeout, is_behind) = match &member.classic {
+                        Some(classic) => (
+                            Duration::from_millis(classic.session_timeout_ms.max(0) as u64),
+                            group.must_rejoin(member),
+                        ),
+                        None => (timeout, !member.revoked.is_empty()),
+                    };
+                    session.revoking_since =
+                        is_behind.then(|| session.revoking_since.unwrap_or_else(Instant::now));
                     let allowed = Duration::from_millis(member.rebalance_timeout_ms.max(0) as u64);
                     if session.heard_at.elapsed() > timeout
                         || session.revoking_since.is_some_and(|since| since.elapsed() > allowed)

@@ -4,7 +4,8 @@
 //! offsets that it commits are in the meta log, so a restart loses neither: members have a whole session timeout to be
 //! heard of again, and nothing is shared out anew. Only heartbeats are in memory alone.
 //!
-//! That is the classic protocol. `heartbeats` coordinates the groups of KIP-848. A group changes its protocol only while it is empty.
+//! That is the classic protocol. `heartbeats` coordinates the groups of KIP-848. `migration` converts between the two while
+//! members run.
 //!
 //! `share` has the members of share groups. A name belongs to a consumer group or a share group until that is deleted.
 //!
@@ -15,6 +16,11 @@ mod assignors;
 mod expiry;
 mod group;
 mod heartbeats;
+mod migration;
+mod mixed;
+#[cfg(test)]
+mod mixed_tests;
+mod pattern;
 mod reconciling;
 pub(crate) mod records;
 mod share;
@@ -42,7 +48,8 @@ use group::{Group, Todo};
 
 pub use assignors::ASSIGNORS;
 pub use group::{Assigned, Joined, Joining};
-pub use heartbeats::{Heard, whole_pattern};
+pub use heartbeats::Heard;
+pub use pattern::whole_pattern;
 pub use reconciling::{Heartbeat, JOINS, LEAVES, PAUSES};
 pub use share::{ShareHeard, ShareHeartbeat, share_assignment, share_subscriptions};
 pub use subscriptions::subscribed_topics;
@@ -89,8 +96,12 @@ pub enum GroupFault {
     /// The meta log did not take it.
     #[error("the metadata log is unavailable")]
     Unavailable,
-    #[error("the group has members of the classic protocol: stop them first")]
+    #[error("the group has members of the classic protocol: stop them first, or upgrade all nodes")]
     Classic,
+    #[error(
+        "the classic group cannot change its protocol while it runs, because {0}: stop its members first"
+    )]
+    NotUpgradable(&'static str),
     #[error("the member that has this instance id has not left")]
     Unreleased,
     /// It must give up its partitions, and join again.
@@ -182,7 +193,7 @@ impl Coordinator {
         self.meta.group().confirm_lead().await.map_err(|_| GroupFault::Elsewhere)
     }
 
-    /// Does something with a group, and then what follows from it.
+    /// Does something with a group, and then what follows from it. One that was upgraded gives [`GroupFault::Rebalancing`].
     fn with<T>(
         self: &Arc<Self>,
         id: &str,
@@ -192,6 +203,10 @@ impl Coordinator {
         let (result, todo) = {
             let mut in_use = self.in_use()?;
             let InUse { groups, wakes_at, .. } = &mut *in_use;
+            if self.is_assigned(id) {
+                groups.remove(id).into_iter().for_each(Group::dissolve);
+                return Err(GroupFault::Rebalancing);
+            }
             // A write from before a loss of the quorum can commit after the group was read from the log again.
             if let Some(stable) = groups.get(id).and_then(Group::stable_generation)
                 && self.meta.read(|state| state.group(id).map(|saved| saved.generation.number))
@@ -253,19 +268,19 @@ impl Coordinator {
             GroupFault::IsShareGroup => GroupFault::Protocol,
             fault => fault,
         })?;
-        // The writes for restarted static members share a generation number, so they take turns.
+        // The writes for restarted static members share a generation number, so they take turns. An upgrade does, too.
         let instance = joining.instance_id.clone().filter(|_| joining.member_id.is_empty());
-        let turn = if instance.is_some() { Some(self.heartbeats.turn(id).await) } else { None };
+        let turn = self.heartbeats.turn(id).await;
         self.check_room_for(id)?;
+        let client = joining.client_id.chars().take(100).collect::<String>();
+        let new_id = format!("{client}-{:016x}{:016x}", self.runtime.random(), self.runtime.random());
+        if self.is_assigned(id) {
+            return self.join_assigned(id, joining, new_id, must_return).await;
+        }
         if !self.in_use()?.can_join(id, &joining) {
             return Err(GroupFault::Full);
         }
-        if self.is_assigned(id) {
-            return Err(GroupFault::Protocol);
-        }
         let (answer, joined) = oneshot::channel();
-        let client = joining.client_id.chars().take(100).collect::<String>();
-        let new_id = format!("{client}-{:016x}{:016x}", self.runtime.random(), self.runtime.random());
         let todo = self.with(id, |group, now| {
             (group.join(now, joining, new_id.clone(), must_return, answer), Todo::Nothing)
         })?;
@@ -293,6 +308,9 @@ impl Coordinator {
         protocol: (Option<&str>, Option<&str>),
         assignments: Vec<(String, Bytes)>,
     ) -> Result<Assigned, GroupFault> {
+        if let Some(assigned) = self.sync_assigned(id, member, protocol) {
+            return assigned;
+        }
         let bytes = assignments.iter().map(|(member, assignment)| member.len() + assignment.len()).sum();
         if bytes > GROUP_BYTES_MAX || bytes > SHARES_BYTES && !self.in_use()?.has_room(bytes) {
             return Err(GroupFault::Full);
@@ -309,6 +327,9 @@ impl Coordinator {
 
     /// Notes that a member lives.
     pub fn heartbeat(self: &Arc<Self>, id: &str, member: &Caller<'_>) -> Result<(), GroupFault> {
+        if let Some(alive) = self.heartbeat_assigned(id, member) {
+            return alive;
+        }
         self.with(id, |group, now| {
             let alive = member.check(group).and_then(|()| group.heartbeat(now, member.member_id));
             (alive, Todo::Nothing)
@@ -322,7 +343,12 @@ impl Coordinator {
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupFault> {
+        let turn = self.heartbeats.turn(id).await;
+        if self.is_assigned(id) {
+            return self.leave_assigned(id, member_id, instance_id).await;
+        }
         self.with(id, |group, now| group.leave(now, member_id, instance_id))??;
+        drop(turn);
         loop {
             let saved = self.is_saved.notified();
             if !self.in_use()?.groups.get(id).is_some_and(Group::is_emptying) {
@@ -360,7 +386,10 @@ impl Coordinator {
                 false if !is_known => Err(GroupFault::Generation),
                 _ => member.check(group).map(|()| true),
             };
-            return Ok(self.with(id, |group, _| (check(group), Todo::Nothing))??.then(|| member.claim()));
+            match self.with(id, |group, _| (check(group), Todo::Nothing)) {
+                Err(GroupFault::Rebalancing) => {}
+                checked => return Ok(checked??.then(|| member.claim())),
+            }
         }
         Ok(Some(member.claim()))
     }
@@ -374,7 +403,33 @@ impl Coordinator {
     ) -> Result<(), GroupFault> {
         self.check_not_share(id)?;
         self.check_room_for(id)?;
-        if self.is_assigned(id) {
+        let was_assigned = self.is_assigned(id);
+        match self.commit_once(id, member, &offsets, was_assigned).await {
+            // A conversion has overtaken the commit.
+            Err(_) if self.is_assigned(id) != was_assigned => {
+                self.commit_once(id, member, &offsets, !was_assigned).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Whether a group has this member, and it speaks KIP-848. Classic members have other errors.
+    pub fn has_modern_member(&self, id: &str, member_id: &str) -> bool {
+        self.meta.read(|state| {
+            let member = state.assigned_groups().get(id).and_then(|group| group.members.get(member_id));
+            member.is_some_and(|member| member.classic.is_none())
+        })
+    }
+
+    async fn commit_once(
+        self: &Arc<Self>,
+        id: &str,
+        member: &Caller<'_>,
+        offsets: &[(u32, u32, CommittedOffset)],
+        is_assigned: bool,
+    ) -> Result<(), GroupFault> {
+        let offsets = offsets.to_vec();
+        if is_assigned {
             let offsets =
                 offsets.into_iter().map(|(topic, number, offset)| ((topic, number), offset)).collect();
             let commit = AssignedChange::Commit {
@@ -385,7 +440,8 @@ impl Coordinator {
             };
             return self.meta.change_here(&commit).await?.map_err(|refused| match refused {
                 Unclaimed::UnknownMember => GroupFault::UnknownMember,
-                Unclaimed::Stale => GroupFault::StaleEpoch,
+                Unclaimed::Stale if self.has_modern_member(id, member.member_id) => GroupFault::StaleEpoch,
+                Unclaimed::Stale => GroupFault::Generation,
             });
         }
         let (is_member, generation) = self.with(id, |group, now| {

@@ -74,6 +74,7 @@ impl AssignedGroup {
         let member = self
             .members
             .get(&beat.member_id)
+            .filter(|member| member.classic.is_none())
             .filter(|member| beat.instance_id.is_none() || member.instance_id == beat.instance_id);
         is_silent && beat.epoch == self.epoch && member.is_some_and(|member| self.is_settled(member))
     }
@@ -98,10 +99,12 @@ impl AssignedGroup {
                 member.note(beat.clone(), matched);
                 let wants_other = wanted.as_ref() != Some(&member.subscription);
                 self.members.insert(beat.member_id.clone(), member);
-                if wants_other || self.partitions != self.partitions_in(topics) {
+                if wants_other {
                     self.assign(topics);
+                } else {
+                    self.follow_topics(topics);
                 }
-                self.reconcile(beat);
+                self.reconcile(beat, topics);
             }
         }
         Ok(())
@@ -118,7 +121,7 @@ impl AssignedGroup {
             Some(_) if beat.epoch != JOINS || self.members.contains_key(&beat.member_id) => {
                 return Err(GroupFault::Fenced);
             }
-            Some((id, member)) if member.epoch == PAUSES => id,
+            Some((id, member)) if member.epoch == PAUSES || member.classic.is_some() => id,
             Some(_) => return Err(GroupFault::Unreleased),
             None if beat.instance_id.is_some() && beat.epoch != JOINS => {
                 return Err(GroupFault::UnknownMember);
@@ -133,6 +136,7 @@ impl AssignedGroup {
         };
         match self.members.remove(&id.clone()) {
             None if beat.epoch != JOINS => Err(GroupFault::UnknownMember),
+            Some(member) if beat.epoch != JOINS && member.classic.is_some() => Err(GroupFault::UnknownMember),
             None if self.members.len() >= MEMBERS_MAX => Err(GroupFault::Full),
             Some(member)
                 if beat.epoch > JOINS && beat.epoch != member.epoch && !has_missed_answer(&member) =>
@@ -146,6 +150,13 @@ impl AssignedGroup {
     fn partitions_in(&self, topics: &Topics) -> BTreeMap<u32, u32> {
         let names = self.members.values().flat_map(|member| member.subscription.names());
         names.filter_map(|name| topics.get(name).copied()).collect()
+    }
+
+    /// Begins an epoch if topics of the members have come, grown or gone.
+    pub(super) fn follow_topics(&mut self, topics: &Topics) {
+        if self.partitions != self.partitions_in(topics) {
+            self.assign(topics);
+        }
     }
 
     /// Begins an epoch with new targets.
@@ -164,15 +175,21 @@ impl AssignedGroup {
     }
 
     /// Takes a member one step towards its target: first it gives up, and then it gets what is free.
-    fn reconcile(&mut self, beat: &Heartbeat) {
+    fn reconcile(&mut self, beat: &Heartbeat, topics: &Topics) {
         let others = self.members.iter().filter(|(id, _)| **id != beat.member_id);
         let held: BTreeSet<Place> =
             others.flat_map(|(_, other)| other.granted.keys().chain(other.revoked.keys())).copied().collect();
-        let Some(member) =
-            self.members.get_mut(&beat.member_id).filter(|member| !beat.may_own(&member.revoked))
-        else {
+        let Some(member) = self.members.get_mut(&beat.member_id) else { return };
+        if beat.may_own(&member.revoked) {
+            // While it gives up partitions, it only loses the topics from which it has unsubscribed.
+            let subscribed: BTreeSet<u32> =
+                member.subscription.names().filter_map(|name| Some(topics.get(name)?.0)).collect();
+            member
+                .revoked
+                .extend(member.granted.iter().filter(|((topic, _), _)| !subscribed.contains(topic)));
+            member.granted.retain(|(topic, _), _| subscribed.contains(topic));
             return;
-        };
+        }
         (member.granted, member.revoked) = std::mem::take(&mut member.granted)
             .into_iter()
             .partition(|(place, _)| member.target.contains(place));
@@ -193,7 +210,7 @@ impl AssignedMember {
     fn note(&mut self, beat: Heartbeat, matched: BTreeSet<String>) {
         let wanted = &mut self.subscription;
         if beat.epoch == JOINS {
-            (*wanted, self.instance_id) = (Default::default(), beat.instance_id);
+            (*wanted, self.instance_id, self.classic) = (Default::default(), beat.instance_id, None);
         }
         (self.client_id, self.host, wanted.matched) = (beat.client_id, beat.host, matched);
         self.rack = beat.rack.or(self.rack.take());
@@ -280,6 +297,18 @@ mod tests {
         let after = settle(&mut group, &mut members, &topics(6, 6));
         assert!(after.iter().all(|owned| owned.len() == 4), "{after:?}");
         assert!(before.iter().zip(&after).all(|(before, after)| after.is_subset(before)));
+    }
+
+    #[test]
+    fn a_member_that_gives_up_partitions_loses_a_topic_from_which_it_unsubscribes() {
+        let (mut group, [mut first, mut second]) =
+            (AssignedGroup::default(), [1, 3].map(|number| member(number, "range")));
+        call(&mut group, &mut first, &topics(2, 2), true);
+        call(&mut group, &mut second, &topics(2, 2), true);
+        call(&mut group, &mut first, &topics(2, 2), false);
+        first.topics = Some(["a".to_string()].into());
+        call(&mut group, &mut first, &topics(2, 2), true);
+        assert_eq!((first.owned, group.members["1"].revoked.len()), (Some([(0, 0)].into()), 3));
     }
 
     #[test]

@@ -15,11 +15,51 @@ pub fn subscribed_topics(protocol_type: &str, says: &[u8]) -> Option<BTreeSet<St
     Vec::<String>::read(said).ok().map(BTreeSet::from_iter)
 }
 
+/// The names of topics, each with numbers of partitions.
+pub(super) type TopicPartitions = Vec<(String, Vec<i32>)>;
+
+/// What a classic consumer says when it joins.
+pub(super) struct ClassicSubscription {
+    pub(super) topics: Vec<String>,
+    /// The partitions that it keeps during the rebalance.
+    pub(super) owned: TopicPartitions,
+    pub(super) rack: Option<String>,
+}
+
+fn read_partitions(fields: &mut Reader) -> Result<TopicPartitions, Fault> {
+    (0..i32::read(fields)?).map(|_| Ok((String::read(fields)?, Vec::<i32>::read(fields)?))).collect()
+}
+
+pub(super) fn decode_subscription(metadata: &Bytes) -> Result<ClassicSubscription, Fault> {
+    let fields = &mut Reader::new(metadata.clone(), 0, false);
+    let (version, topics) = (i16::read(fields)?, Vec::<String>::read(fields)?);
+    let mut subscription = ClassicSubscription { topics, owned: Vec::new(), rack: None };
+    if version >= 1 {
+        let _user_data = Option::<Bytes>::read(fields)?;
+        subscription.owned = read_partitions(fields)?;
+    }
+    if version >= 3 {
+        let _generation = i32::read(fields)?;
+        subscription.rack = Option::<String>::read(fields)?.filter(|rack| !rack.is_empty());
+    }
+    Ok(subscription)
+}
+
 /// Decodes the assignment of a classic consumer into topics and their partitions.
-fn decode_assignment(assignment: &[u8]) -> Result<Vec<(String, Vec<i32>)>, Fault> {
+fn decode_assignment(assignment: &[u8]) -> Result<TopicPartitions, Fault> {
     let fields = &mut Reader::new(Bytes::copy_from_slice(assignment), 0, false);
     let _version = i16::read(fields)?;
-    (0..i32::read(fields)?).map(|_| Ok((String::read(fields)?, Vec::<i32>::read(fields)?))).collect()
+    read_partitions(fields)
+}
+
+/// The same, but `None` if the assignment has anything else. It is empty before the member's first one.
+pub(super) fn decode_plain_assignment(assignment: &Bytes) -> Option<TopicPartitions> {
+    if assignment.is_empty() {
+        return Some(Vec::new());
+    }
+    let fields = &mut Reader::new(assignment.clone(), 0, false);
+    let partitions = i16::read(fields).and_then(|_version| read_partitions(fields)).ok()?;
+    Option::<Bytes>::read(fields).ok()?.is_none_or(|user_data| user_data.is_empty()).then_some(partitions)
 }
 
 /// Whether a member subscribes to a topic, or does not say to which ones.
@@ -153,6 +193,14 @@ mod tests {
     fn fuzz_subscriptions_and_assignments() {
         lsfs_proof::fuzz_target(&[SUBSCRIBES_TO_A, ASSIGNMENT], |input| {
             assert!(subscribed_topics(CONSUMER, input).unwrap_or_default().len() <= input.len());
+            let bytes = Bytes::copy_from_slice(input);
+            assert!(
+                decode_subscription(&bytes).map_or(0, |it| it.topics.len() + it.owned.len()) <= input.len()
+            );
+            assert!(
+                decode_plain_assignment(&bytes)
+                    .is_none_or(|it| it == decode_assignment(input).unwrap_or_default())
+            );
             let assigned = decode_assignment(input).unwrap_or_default();
             let bytes = assigned.iter().map(|(_, numbers)| 6 + 4 * numbers.len());
             assert!(bytes.sum::<usize>() <= input.len());

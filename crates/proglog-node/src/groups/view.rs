@@ -4,7 +4,7 @@ use bytes::Buf;
 use proglog_wire::codec::Writer;
 
 use super::CONSUMER;
-use crate::meta::{AssignedMember, ConsumerGroup, Generation, GroupMember, MetaState, Place};
+use crate::meta::{AssignedGroup, AssignedMember, ConsumerGroup, Generation, GroupMember, MetaState, Place};
 
 /// The type and the protocol type of share groups.
 pub const SHARE: &str = "share";
@@ -48,14 +48,17 @@ pub(super) fn saved(state: &MetaState, id: &str) -> Option<(ConsumerGroup, &'sta
     let Some(assigned) = state.assigned_groups().get(id) else {
         return Some((group, if state.members_of(id) == 0 { "Empty" } else { "Stable" }));
     };
-    let generation = Generation {
+    Some((ConsumerGroup { generation: generation(state, assigned), ..group }, assigned.state()))
+}
+
+pub(super) fn generation(state: &MetaState, assigned: &AssignedGroup) -> Generation {
+    Generation {
         number: assigned.epoch,
         protocol_type: CONSUMER.to_string(),
         protocol: assigned.assignor().to_string(),
         leader: String::new(),
         members: assigned.members.iter().map(|(id, member)| classic(state, id, member)).collect(),
-    };
-    Some((ConsumerGroup { generation, ..group }, assigned.state()))
+    }
 }
 
 /// Partitions in their order, by the id and the name of their topic. Those of deleted topics are left out.
@@ -71,7 +74,7 @@ pub fn by_topic<'a>(
     topics.collect()
 }
 
-fn classic(state: &MetaState, id: &str, member: &AssignedMember) -> GroupMember {
+pub(super) fn classic(state: &MetaState, id: &str, member: &AssignedMember) -> GroupMember {
     let granted = by_topic(state, member.granted.keys());
     GroupMember {
         id: id.to_string(),
@@ -86,7 +89,8 @@ fn classic(state: &MetaState, id: &str, member: &AssignedMember) -> GroupMember 
                 out.put(numbers);
             }
         }),
-        ..GroupMember::default()
+        session_timeout_ms: member.classic.as_ref().map_or(0, |classic| classic.session_timeout_ms),
+        rebalance_timeout_ms: member.rebalance_timeout_ms,
     }
 }
 

@@ -52,6 +52,16 @@ pub struct AssignedMember {
     pub granted: BTreeMap<Place, i32>,
     /// And those that it was told to give up. Nobody else gets them until it has.
     pub revoked: BTreeMap<Place, i32>,
+    /// It is stored apart from the other fields, whose layout is older.
+    pub classic: Option<ClassicMember>,
+}
+
+/// What is special about a member that speaks the classic protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClassicMember {
+    pub(crate) session_timeout_ms: i32,
+    /// The names of its assignors, the preferred one first.
+    pub(crate) protocols: Vec<String>,
 }
 
 /// Who commits offsets: a member, with its epoch or generation.
@@ -72,11 +82,21 @@ pub enum Unclaimed {
 stored!(struct AssignedGroup { changes, epoch, partitions, members });
 stored!(struct Subscription { topics, pattern, matched, assignor });
 stored!(struct AssignedMember {
-    instance_id, rack, client_id, host, rebalance_timeout_ms, subscription, epoch, previous_epoch, target, granted, revoked
+    instance_id, rack, client_id, host, rebalance_timeout_ms, subscription, epoch, previous_epoch, target, granted, revoked;
+    classic
 });
+stored!(struct ClassicMember { session_timeout_ms, protocols });
 stored!(struct Claim { member, epoch });
 
 impl AssignedGroup {
+    pub(crate) fn classic_members(&self) -> BTreeMap<String, ClassicMember> {
+        self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.classic.clone()?))).collect()
+    }
+
+    pub(super) fn set_classic_members(&mut self, mut classic: BTreeMap<String, ClassicMember>) {
+        self.members.iter_mut().for_each(|(id, member)| member.classic = classic.remove(id));
+    }
+
     /// An older epoch will do for partitions that the member has had since then.
     pub(super) fn check<'a>(
         &self,

@@ -480,12 +480,16 @@ impl Change for GroupChange {
             GroupChange::Settings { id, changes, .. } => {
                 Some(json!({"event": GROUP_SETTINGS_EVENT, "group": id, "settings": changes}))
             }
+            GroupChange::Delete { id, .. } => Some(json!({"event": "group.delete", "group": id})),
+            GroupChange::Members { .. } | GroupChange::Downgrade { .. } => None,
         }
     }
 
     fn with_event(&self, signed: &str) -> Option<Self> {
         let mut change = self.clone();
-        let GroupChange::Settings { event, .. } = &mut change;
+        let (GroupChange::Settings { event, .. } | GroupChange::Delete { event, .. }) = &mut change else {
+            return None;
+        };
         *event = Some(signed.to_string());
         Some(change)
     }
@@ -493,6 +497,8 @@ impl Change for GroupChange {
     fn adds_to_state(&self) -> bool {
         match self {
             GroupChange::Settings { changes, .. } => changes.values().any(Option::is_some),
+            GroupChange::Members { gone, .. } => gone.is_empty(),
+            GroupChange::Downgrade { .. } | GroupChange::Delete { .. } => false,
         }
     }
 

@@ -82,6 +82,8 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
     let ranges = vec![StateRange { first: 2, end: 4, state: RecordState::Finished, deliveries: 0 }];
     let state = ShareState { start_offset: 1, ranges };
     let save = ShareSave { group: "s".to_string(), place: (0, 0), owner: 1, number: 1, state };
+    let (mixed, classic) = (assigned.clone(), [("m".to_string(), ClassicMember::default())].into());
+    let settings = [("share.isolation.level".to_string(), Some("read_committed".to_string()))].into();
     let key = ClusterKey::default();
     let secret = Secret::decoy("root", &key);
     let user = AccessChange::AddSecret { user: "root".to_string(), secret, replaces: false, time_ms: 1, key };
@@ -112,6 +114,19 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
         }
         .encode(),
         ShareChange::Save { saves: vec![save], now_ms: 1 }.encode(),
+        GroupChange::Settings { id: group(), changes: settings, event: None }.encode(),
+        GroupChange::Members {
+            id: "m".to_string(),
+            now_ms: 1,
+            group: mixed,
+            gone: [].into(),
+            classic,
+            upgrades: Some(Default::default()),
+        }
+        .encode(),
+        GroupChange::Downgrade { id: "h".to_string(), changes: 1, generation: Generation::default() }
+            .encode(),
+        GroupChange::Delete { id: "h".to_string(), event: Some("{}".to_string()) }.encode(),
         MetaCommand::Access(user).encode(),
         MetaCommand::Audited { event: "{}".to_string(), command: Some(Box::new(acls)) }.encode(),
         IdSkip::After { rollback: Rollback::Downtime { ms: 1 }, random: 1 }.encode(),

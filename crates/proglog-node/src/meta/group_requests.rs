@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
+use super::answer::Refused;
 use super::change::Change;
 use super::group_change::GroupChange;
-use super::group_settings::{SettingChanges, normalize};
+use super::group_settings::{DEAD_LETTER_TOPIC, SettingChanges, normalize};
 use super::log::{MetaError, MetaLog};
+
+/// The topic to which whoever makes these changes must be allowed to produce: the node appends dead letters with its own rights.
+pub fn new_dead_letter_topic(changes: &SettingChanges) -> Option<&str> {
+    changes.get(DEAD_LETTER_TOPIC)?.as_deref().map(str::trim).filter(|topic| !topic.is_empty())
+}
 
 /// Makes all changes, or none. `node_session` is the default session timeout of consumers. The node must have caught up with the log.
 ///
@@ -18,6 +24,9 @@ pub async fn alter_group_settings(
     node_session: Duration,
     validate_only: bool,
 ) -> Result<(), MetaError> {
+    if group.len() > i16::MAX as usize {
+        return Err(Refused::Setting("the group id is too long".to_string()).into());
+    }
     for (name, value) in &mut changes {
         *value = value.as_deref().map(|value| normalize(name, value)).transpose()?;
     }

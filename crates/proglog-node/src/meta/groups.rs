@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::answer::Refused;
-use super::assigned::{AssignedGroup, Claim, Unclaimed};
+use super::assigned::{AssignedGroup, Claim, ClassicMember, Unclaimed};
 use super::group_settings::GroupSettingsTable;
 use super::limits::{GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL};
 use super::lists::{put_list, put_text, take_list, take_partition};
@@ -184,6 +184,21 @@ impl Groups {
     pub(super) fn members(&self, id: &str) -> usize {
         let classic = || self.by_id.get(id).map_or(0, |group| group.generation.members.len());
         self.assigned.get(id).map_or_else(classic, |group| group.members.len())
+    }
+
+    /// Of the groups that have members of both protocols.
+    pub(super) fn classic_members(&self) -> BTreeMap<String, BTreeMap<String, ClassicMember>> {
+        let all = self.assigned.iter().map(|(id, group)| (id, group.classic_members()));
+        all.filter(|(_, members)| !members.is_empty()).map(|(id, members)| (id.clone(), members)).collect()
+    }
+
+    pub(super) fn set_classic_members(
+        &mut self,
+        mut classic: BTreeMap<String, BTreeMap<String, ClassicMember>>,
+    ) {
+        for (id, group) in &mut self.assigned {
+            group.set_classic_members(classic.remove(id).unwrap_or_default());
+        }
     }
 
     /// A group that is used now. It is made if it is new.

@@ -214,6 +214,11 @@ impl MetaState {
         self.groups.share.with_dead_letters()
     }
 
+    /// Whether an open transaction has sent offsets for a group.
+    pub(crate) fn has_pending_offsets(&self, group: &str) -> bool {
+        self.groups.pending.contains_key(group)
+    }
+
     /// Whether an open transaction may move the offset of a group.
     #[doc(hidden)]
     pub fn is_pending(&self, group: &str, place: Place) -> bool {
@@ -525,13 +530,10 @@ impl MetaState {
         Ok(())
     }
 
-    pub(super) fn change_group(&mut self, change: GroupChange) -> Result<(), Refused> {
+    pub(crate) fn change_group(&mut self, change: GroupChange) -> Result<(), Refused> {
         self.need(GROUP_LEVEL, true);
-        let event = match change {
-            GroupChange::Settings { id, changes, event } => {
-                self.groups.settings.change(id, &changes).map(|()| event)?
-            }
-        };
+        let event = change.event().map(str::to_string);
+        change.apply_to(&mut self.groups)?;
         let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
         Ok(())
     }
@@ -744,6 +746,7 @@ impl MetaState {
         if version > VERSION_OF_LEVEL_13 {
             self.groups.share.put(&mut out);
             self.groups.settings.put(&mut out);
+            self.groups.classic_members().put(&mut out);
         }
         CapturedState { head, schemas, tail: out.into_bytes() }
     }
@@ -805,6 +808,7 @@ impl MetaState {
         if version > VERSION_OF_LEVEL_13 {
             groups.share = Stored::take(fields, "share groups")?;
             groups.settings = Stored::take(fields, "settings of groups")?;
+            groups.set_classic_members(Stored::take(fields, "classic members")?);
         }
         fields.end()?;
         let mut state = MetaState {

@@ -14,16 +14,16 @@ pub(super) trait Stored: Sized {
     fn take(fields: &mut FieldReader<'_>, field: &'static str) -> Result<Self, StateFault>;
 }
 
-/// Implements [`Stored`]. The order of the fields and the numbers of the variants are the format.
+/// Implements [`Stored`]. The order of the fields and the numbers of the variants are the format. A field after `;` is stored elsewhere.
 macro_rules! stored {
-    (struct $name:ident { $($field:ident),* }) => {
+    (struct $name:ident { $($field:ident),* $(; $skipped:ident)? }) => {
         impl $crate::meta::stored::Stored for $name {
             fn put(&self, out: &mut lsfs_raft::FieldWriter) {
                 $($crate::meta::stored::Stored::put(&self.$field, out);)*
             }
 
             fn take(fields: &mut lsfs_raft::FieldReader<'_>, _: &'static str) -> Result<Self, lsfs_raft::StateFault> {
-                Ok($name { $($field: $crate::meta::stored::Stored::take(fields, stringify!($field))?),* })
+                Ok($name { $($field: $crate::meta::stored::Stored::take(fields, stringify!($field))?,)* $($skipped: Default::default())? })
             }
         }
     };

@@ -61,6 +61,12 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         // The body says whether it is a dry run, so the handler checks the rest.
         ("POST", ["v1", "groups", _, "reset" | "delete-offsets"]) => may(Describe, group),
+        ("GET", ["v1", "groups", _, "settings"]) => {
+            node.authorizer().authorize(caller, Operation::DescribeConfigs, group)
+        }
+        ("PATCH", ["v1", "groups", _, "settings"]) => {
+            node.authorizer().authorize(caller, Operation::AlterConfigs, group)
+        }
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
         ("GET", ["v1", "transactions", _]) => may(Describe, Resource::transactional_id(name)),
         ("POST", ["v1", "transactions", _, "abort"]) => may(Produce, Resource::transactional_id(name)),

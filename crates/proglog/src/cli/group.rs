@@ -1,6 +1,7 @@
 //! `proglog group`: consumer groups and their lag.
 
 mod offsets;
+mod settings;
 
 use hyper::Method;
 use lsfs_terminal::summary::counted;
@@ -72,6 +73,13 @@ Examples:
   proglog group delete-offsets report --topic access --dry-run"
     )]
     DeleteOffsets(DeleteOffsetsArgs),
+    /// Show or change a group's settings
+    #[command(after_long_help = "\
+Examples:
+  proglog group settings report
+  proglog group settings report -c consumer.session.timeout.ms=60s
+  proglog group settings workers -c share.auto.offset.reset=earliest --unset share.delivery.count.limit")]
+    Settings(settings::SettingsArgs),
     /// Delete a group that has no members, with its offsets
     #[command(
         visible_alias = "rm",
@@ -95,6 +103,7 @@ pub(super) fn run(args: &GroupArgs) -> anyhow::Result<()> {
             GroupCommand::Describe { name, out } => out.get(&group_path(name), describe).await,
             GroupCommand::Reset(args) => reset(args, describe).await,
             GroupCommand::DeleteOffsets(args) => delete_offsets(args).await,
+            GroupCommand::Settings(args) => settings::run(args).await,
             GroupCommand::Delete { name, server } => {
                 call(server, Method::DELETE, &group_path(name), None::<&()>).await.map(drop)
             }

@@ -88,7 +88,7 @@ impl Entry {
         match (self, self.outer_command()) {
             (Entry::Schema(change), _) => change.event.as_deref(),
             (Entry::Quota(change), _) => change.event.as_deref(),
-            (Entry::Group(GroupChange::Settings { event, .. }), _) => event.as_deref(),
+            (Entry::Group(change), _) => change.event(),
             (_, Some(MetaCommand::Audited { event, .. })) => Some(event),
             _ => None,
         }

@@ -5,9 +5,9 @@ use proglog_replication::raft::WriteError;
 use super::Admin;
 use crate::api::PartitionInfo;
 use crate::meta::{
-    EAGER_MAX, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin, PARTITIONS_MAX,
-    PLACEMENT_LEVEL, PartitionChange, Place, Refused, Setting, SettingFault, Topic, TopicSettings, Values,
-    tiered_by_default,
+    EAGER_MAX, GROUP_LEVEL, GroupChange, KAFKA_LEVEL, MetaAnswer, MetaCommand, MetaError, MetaState, Origin,
+    PARTITIONS_MAX, PLACEMENT_LEVEL, PartitionChange, Place, Refused, Setting, SettingFault, Topic,
+    TopicSettings, Values, tiered_by_default,
 };
 use crate::node::replicas::fault::PartitionFault;
 
@@ -334,6 +334,11 @@ impl Admin {
         // The meta log does not know members that are still joining.
         if self.groups.has_members(id) {
             return Err(Refused::GroupInUse(id.to_string()).into());
+        }
+        // The older command refuses such a group.
+        if self.meta.read(|state| state.has_pending_offsets(id) && state.level() >= GROUP_LEVEL) {
+            self.meta.change(&GroupChange::Delete { id: id.to_string(), event: None }).await??;
+            return Ok(MetaAnswer::Done);
         }
         self.meta.write(&MetaCommand::DeleteGroup { group: id.to_string() }).await
     }

@@ -12,6 +12,7 @@ pub(super) async fn keep_ending(groups: Arc<Coordinator>, admin: Arc<Admin>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         groups.end_sessions(admin.defaults().consumer_session()).await;
+        groups.tend_mixed_groups().await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! The door for HTTP: what there is, as JSON, and changes to it. `guard` has checked what each path needs.
 
 mod access;
+mod group_settings;
 mod groups;
 mod health;
 mod observers;
@@ -66,6 +67,7 @@ pub(super) fn routes(context: Arc<Context>) -> Router {
         .route("/v1/groups/{name}", get(groups::describe).patch(groups::set_offsets).delete(groups::delete))
         .route("/v1/groups/{name}/reset", post(groups::reset))
         .route("/v1/groups/{name}/delete-offsets", post(groups::delete_offsets))
+        .route("/v1/groups/{name}/settings", get(group_settings::show).patch(group_settings::alter))
         .route("/v1/tables", get(tables::list))
         .route("/v1/tables/{name}", get(tables::describe))
         .route("/v1/tables/{name}/misfits", get(tables::misfits))

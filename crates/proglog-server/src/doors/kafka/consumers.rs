@@ -21,7 +21,8 @@ use super::{Asked, Context};
 const OWN_ID: i16 = 1;
 /// A member that waits for partitions asks this often.
 const WAITING_INTERVAL_MS: i32 = 500;
-/// The type of a member that speaks this protocol.
+/// The types of members, by the protocol that they speak.
+const CLASSIC: i8 = 0;
 const CONSUMER: i8 = 1;
 
 pub(super) async fn heartbeat(
@@ -177,7 +178,7 @@ fn described(context: &Context, id: &str) -> Result<DescribedGroup, Failure> {
             BTreeSet::from_iter(member.granted.keys().chain(member.revoked.keys())),
         ),
         target_assignment: assignment(context, &member.target),
-        member_type: CONSUMER,
+        member_type: if member.classic.is_some() { CLASSIC } else { CONSUMER },
     };
     let members: Vec<_> = group.members.into_iter().map(member).collect();
     let topics = members

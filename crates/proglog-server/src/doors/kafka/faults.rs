@@ -189,7 +189,7 @@ impl Coded for GroupFault {
             // Some clients then use the classic protocol.
             GroupFault::Level | GroupFault::ShareLevel => ErrorCode::UNSUPPORTED_VERSION,
             GroupFault::Unavailable => ErrorCode::COORDINATOR_NOT_AVAILABLE,
-            GroupFault::Classic => ErrorCode::GROUP_ID_NOT_FOUND,
+            GroupFault::NotUpgradable(_) | GroupFault::Classic => ErrorCode::GROUP_ID_NOT_FOUND,
             GroupFault::IsShareGroup | GroupFault::NoShareGroup => ErrorCode::GROUP_ID_NOT_FOUND,
             GroupFault::Unreleased => ErrorCode::UNRELEASED_INSTANCE_ID,
             GroupFault::FencedEpoch => ErrorCode::FENCED_MEMBER_EPOCH,

@@ -2,7 +2,9 @@
 
 use proglog_kafka::protocol::ErrorCode;
 use proglog_node::access::{Action, Operation, Resource};
-use proglog_node::meta::{DEAD_LETTER_TOPIC, GroupSettings, SettingChanges, alter_group_settings};
+use proglog_node::meta::{
+    DEAD_LETTER_TOPIC, GroupSettings, SettingChanges, alter_group_settings, new_dead_letter_topic,
+};
 use proglog_node::node::TopicFault;
 
 use super::Context;
@@ -30,9 +32,7 @@ pub(super) async fn alter(
 ) -> Result<(), Failure> {
     check(context, Operation::AlterConfigs, group)?;
     let changes = changes?;
-    // The node appends dead letters with its own rights.
-    let topic = changes.get(DEAD_LETTER_TOPIC).and_then(|topic| topic.as_deref()).map_or("", str::trim);
-    if !topic.is_empty() {
+    if let Some(topic) = new_dead_letter_topic(&changes) {
         context.may(Action::Produce, Resource::topic(topic)).map_err(|code| {
             code.because(format!("{DEAD_LETTER_TOPIC} needs the right to produce to {topic:.250}"))
         })?;

@@ -242,9 +242,7 @@ pub(super) async fn commit_offsets(
     let (group, instance_id) = (request.group_id.as_str(), request.group_instance_id.as_deref());
     let caller = Caller { member_id: &request.member_id, instance_id, generation: request.generation_id };
     // From this version on, it also hears the errors of a plain commit.
-    let (by_id, is_assigned) = (asked.version >= COMMIT_BY_ID, || {
-        context.node.meta().read(|state| state.assigned_groups().contains_key(group))
-    });
+    let by_id = asked.version >= COMMIT_BY_ID;
     let write = |offsets: Vec<_>| async move {
         let claim = match context.node.groups().claim(group, &caller) {
             Ok(claim) => claim,
@@ -268,7 +266,9 @@ pub(super) async fn commit_offsets(
             TransactionFault::NotOpen if asked.version >= COMMIT_ABORTABLE => {
                 ErrorCode::TRANSACTION_ABORTABLE
             }
-            TransactionFault::Group(Unclaimed::Stale) if by_id && is_assigned() => {
+            TransactionFault::Group(Unclaimed::Stale)
+                if by_id && context.node.groups().has_modern_member(group, caller.member_id) =>
+            {
                 ErrorCode::STALE_MEMBER_EPOCH
             }
             TransactionFault::Busy => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,

@@ -5,6 +5,7 @@ mod cluster;
 mod dormant;
 mod groups;
 mod idempotence;
+mod migration;
 pub(crate) mod operators;
 mod quotas;
 mod records;

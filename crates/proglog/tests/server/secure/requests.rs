@@ -149,6 +149,9 @@ async fn each_request_of_kafka_needs_its_rules() {
     needs!(["cluster, alter"], 2, AlterReplicaLogDirsRequest, dirs: one!(alter_replica_log_dirs_request::AlterReplicaLogDir, topics: one!(alter_replica_log_dirs_request::AlterReplicaLogDirTopic, partitions: one!())));
     needs!(["cluster, describe"], 0, ListPartitionReassignmentsRequest);
     needs!(["cluster, describe"], 2, DescribeQuorumRequest);
+    needs!(["group:g, describe-configs"], 4, DescribeConfigsRequest, resources: one!(describe_configs_request::DescribeConfigsResource, resource_type: 32, resource_name: name("g")));
+    let dead_letters = one!(alter_configs_request::AlterableConfig, name: name("errors.deadletterqueue.topic.name"), value: Some(name("t")));
+    needs!(["group:g, alter-configs", "t, produce"], 1, AlterConfigsRequest, resources: one!(alter_configs_request::AlterConfigsResource, resource_type: 32, resource_name: name("g"), configs: dead_letters.clone()));
     needs!(["cluster, describe-configs"], 1, ListConfigResourcesRequest);
     needs!(["cluster, describe-configs"], 1, DescribeClientQuotasRequest);
     needs!(["cluster, alter-configs"], 1, AlterClientQuotasRequest, entries: one!());
@@ -179,6 +182,7 @@ async fn each_path_of_http_needs_its_rules() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path()).await;
     let offsets = r#"{"offsets": [{"topic": "t", "partition": 0, "offset": 0, "lag": 0}]}"#;
+    let dead_letters = r#"{"settings": {"errors.deadletterqueue.topic.name": "t"}}"#;
     let paths: &[(&str, &str, &[&str])] = &[
         ("POST /v1/topics", r#"{"name": "t", "partitions": 1}"#, &["t, create"]),
         ("GET /v1/topics/%74", "", &["t, describe"]),
@@ -188,6 +192,8 @@ async fn each_path_of_http_needs_its_rules() {
         ("POST /v1/topics/t/trim", "{}", &["t, delete"]),
         ("PATCH /v1/groups/a%2Fb", offsets, &["group:a/b, consume", "t, consume"]),
         ("GET /v1/groups/g", "", &["group:g, describe"]),
+        ("GET /v1/groups/g/settings", "", &["group:g, describe-configs"]),
+        ("PATCH /v1/groups/g/settings", dead_letters, &["group:g, alter-configs", "t, produce"]),
         ("DELETE /v1/groups/g", "", &["group:g, delete"]),
         ("GET /v1/transactions/x", "", &["transaction:x, describe"]),
         ("POST /v1/transactions/x/abort", "", &["transaction:x, produce"]),

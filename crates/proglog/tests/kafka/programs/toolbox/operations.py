@@ -26,7 +26,7 @@ def settings(run):
     run("configs --broker-logger 1 --describe", only("configs for broker-logger 1"))
     run("configs --broker-logger 1 --alter --add-config root=WARN", lsfs=READ_ONLY)
     run("configs --group modern --describe")
-    run("configs --group modern --alter --add-config consumer.session.timeout.ms=50000", lsfs=READ_ONLY)
+    run("configs --group modern --alter --add-config consumer.session.timeout.ms=50000")
     run("configs --entity-type clients --describe")
     run("configs --client greedy --alter --add-config producer_byte_rate=1024")
     run("configs --client greedy --describe")

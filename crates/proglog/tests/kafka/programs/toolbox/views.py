@@ -6,7 +6,7 @@ from collections import namedtuple
 # With the exit status and a pattern of the output that lsfs must give.
 Design = namedtuple("Design", "reason status pattern")
 
-READ_ONLY = Design("settings of brokers are read-only, and groups have none", 1, "InvalidRequestException")
+READ_ONLY = Design("settings of brokers are read-only", 1, "InvalidRequestException")
 FEATURES = Design(
     "there are three features, at fixed levels",
     0,
