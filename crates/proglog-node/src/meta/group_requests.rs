@@ -10,7 +10,9 @@ use super::log::{MetaError, MetaLog};
 
 /// The topic to which whoever makes these changes must be allowed to produce: the node appends dead letters with its own rights.
 pub fn new_dead_letter_topic(changes: &SettingChanges) -> Option<&str> {
-    changes.get(DEAD_LETTER_TOPIC)?.as_deref().map(str::trim).filter(|topic| !topic.is_empty())
+    let topic = changes.get(DEAD_LETTER_TOPIC)?.as_deref()?.trim();
+    // An invalid name is refused as such.
+    (!topic.is_empty() && normalize(DEAD_LETTER_TOPIC, topic).is_ok()).then_some(topic)
 }
 
 /// Makes all changes, or none. `node_session` is the default session timeout of consumers. The node must have caught up with the log.

@@ -25,7 +25,7 @@ const RANGES_BYTES_MAX: usize = 16 << 20;
 pub(crate) struct ShareBudgets {
     /// No group starts on another partition.
     pub(crate) has_too_many_partitions: bool,
-    /// A share partition gets new records only once it has finished all that it has.
+    /// A share partition gets one new record at a time, once it has finished all others.
     pub(crate) has_too_many_ranges: bool,
 }
 
@@ -107,6 +107,13 @@ pub(crate) struct ShareSave {
     pub(crate) owner: u64,
     pub(crate) number: u64,
     pub(crate) state: ShareState,
+}
+
+impl ShareSave {
+    /// Roughly what it takes of an entry.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.group.len() + PARTITION_BYTES + RANGE_BYTES * self.state.ranges.len()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -88,7 +88,7 @@ pub use rpc::messages::{Glance, Pulse, Quorum, Rebuild};
 pub(crate) use rpc::messages::{ReadRequest, ReadResponse};
 pub use security::Authorizer;
 pub use share::{
-    Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, Turns,
+    Acknowledgement, Acquired, Delivery, Demand, ShareError, SharePartitions, ShareSession, ShareTurn,
 };
 pub use stamp::STAMP_FILE;
 pub use tables::Tables;

@@ -107,11 +107,11 @@ async fn work_shift(node: Arc<Node>, ledger: Arc<Mutex<Ledger>>, seed: u64) -> O
         if round == rounds && choices.below(4) > 0 || session.prepare(&places).await.len() == places.len() {
             break;
         }
-        let Ok(turns) = timeout(Duration::from_millis(200), session.wait()).await else { continue };
+        let Ok(turn) = timeout(Duration::from_millis(200), session.wait()).await else { continue };
         let records = 1 + choices.below(8) as i64;
         let mut demand =
             Demand { records, bytes: 1 << 20, is_strict: seed.is_multiple_of(2), has_batch: false };
-        for ((_, number), delivery) in session.deliver(turns, &mut demand).await {
+        for ((_, number), delivery) in session.deliver(turn, &mut demand).await {
             let Ok(delivery) = delivery else { continue };
             let values = BTreeMap::from_iter(records_in(&delivery.batches.concat()));
             for (offset, count) in

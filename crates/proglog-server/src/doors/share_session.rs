@@ -94,6 +94,10 @@ impl ShareSessions {
         }
     }
 
+    pub(super) fn have_locks(&self) -> bool {
+        lock(&self.idle).values().any(|session| session.locks.has_locks())
+    }
+
     /// Notes that the client sends no more. Its acknowledgements are still taken, but nothing is locked to it.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);

@@ -1,5 +1,6 @@
 //! Replays consumer groups across gaps. A commit counts although the rebalance before it is lost.
 
+use std::collections::BTreeSet;
 use std::mem::take;
 
 use crate::meta::command::MetaCommand;
@@ -45,19 +46,28 @@ pub(super) fn replay_assigned(state: &mut MetaState, change: AssignedChange) {
 }
 
 /// A save counts although the entry that made its owner is lost: what it has finished was acknowledged.
-pub(super) fn replay_share(state: &mut MetaState, change: ShareChange) {
-    if let ShareChange::Save { saves, now_ms } = &change {
-        for save in saves {
-            state.change_share(ShareChange::Take {
-                group: save.group.clone(),
-                place: save.place,
-                owner: save.owner,
-                start_offset: Some(save.state.start_offset),
-                now_ms: *now_ms,
-            });
+/// `owners` are those that are known to have taken a partition, whose saves count as they did.
+pub(super) fn replay_share(state: &mut MetaState, change: ShareChange, owners: &mut BTreeSet<u64>) {
+    match &change {
+        ShareChange::Take { owner, .. } => _ = owners.insert(*owner),
+        ShareChange::Save { saves, now_ms } => {
+            for save in saves.iter().filter(|save| owners.insert(save.owner)) {
+                state.change_share(ShareChange::Take {
+                    group: save.group.clone(),
+                    place: save.place,
+                    owner: save.owner,
+                    start_offset: Some(save.state.start_offset),
+                    now_ms: *now_ms,
+                });
+            }
         }
+        ShareChange::Truncate { .. } => {}
     }
     state.change_share(change);
+}
+
+pub(super) fn share_owners(state: &MetaState) -> BTreeSet<u64> {
+    state.groups.share.by_id.values().flat_map(|all| all.values()).filter_map(|it| it.owner).collect()
 }
 
 /// Makes all consumers join again: after a lost rebalance, two of them could hold one partition.

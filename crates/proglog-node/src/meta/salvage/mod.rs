@@ -47,6 +47,7 @@ pub(crate) fn salvage(
     let mut access = AccessReplay::new(&state, &entries, evidence);
     let mut transactions = TransactionReplay::new(&state, &entries, evidence, &mut report);
     let mut topics = TopicReplay::new(&mut state, &entries, evidence);
+    let mut share_owners = groups::share_owners(&state);
     // Only the revision of a later schema change shows whether a gap had any.
     let mut schemas_are_unchecked = false;
     for (position, entry) in entries.into_iter().enumerate() {
@@ -66,7 +67,7 @@ pub(crate) fn salvage(
                 groups::commit(state, group, time_ms, offsets);
             }
             Entry::Assigned(change) => groups::replay_assigned(state, change),
-            Entry::Share(change) => groups::replay_share(state, change),
+            Entry::Share(change) => groups::replay_share(state, change, &mut share_owners),
             Entry::Transaction(change) => transactions.replay(state, change, report),
             Entry::Schema(change) => {
                 schemas_are_unchecked &= change.revision < state.schemas.revision;

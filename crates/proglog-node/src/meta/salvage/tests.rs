@@ -522,3 +522,23 @@ fn lost_group_settings_are_redone_from_their_audit_event() {
         assert!(report.contains("group.alter"), "{report}");
     }
 }
+
+#[test]
+fn a_save_counts_without_its_take_unless_its_owner_was_replaced() {
+    let mut history = History::default();
+    history.create("t", 1);
+    let (group, place) = (|| "g".to_string(), (history.state.topic("t").unwrap().id, 0));
+    let take = |owner| ShareChange::Take { group: group(), place, owner, start_offset: Some(0), now_ms: 1 };
+    let save = |owner, number, start_offset| {
+        let state = ShareState { start_offset, ranges: Vec::new() };
+        ShareChange::Save {
+            saves: vec![ShareSave { group: group(), place, owner, number, state }],
+            now_ms: 1,
+        }
+    };
+    let changes = [take(1), save(1, 1, 3), take(2), save(2, 1, 9), save(1, 2, 4)];
+    let indexes = changes.map(|change| history.write(change));
+    for lost in &indexes[..3] {
+        assert_eq!(committed(&history.without(&[*lost]).0, place), Some(9), "{lost}");
+    }
+}

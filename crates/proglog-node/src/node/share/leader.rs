@@ -26,6 +26,8 @@ use crate::node::clock::now_ms;
 use crate::node::replicas::Replicas;
 use crate::node::routing::Router;
 
+/// An entry of the metadata log takes no more saves once it is this large.
+const ENTRY_BYTES: usize = 512 << 10;
 /// A lock ends at most this much too late.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
 /// How often the whole table in the metadata log is looked at.
@@ -140,10 +142,12 @@ impl SharePartitions {
         }
         let log = self.replicas.partition_of(*topic, *number)?;
         let term = log.group().leading_term().map_err(|_| ShareError::NotLeader)?;
+        // A former leader would end the locks of the present one.
+        log.group().confirm_lead().await.map_err(|_| ShareError::NotLeader)?;
         let start_offset =
             if self.has_started(key) { None } else { Some(self.first_offset(&log, group).await?) };
         let (owner, mut state) = self.take(key, start_offset).await?;
-        // Only now: a leader of a later term takes the state after this.
+        // Again: a leader of a later term takes the state after this.
         log.group().confirm_lead().await.map_err(|_| ShareError::NotLeader)?;
         let end = log.next_offset();
         let is_beyond_end = state.ranges.last().map_or(state.start_offset, |range| range.end) > end;
@@ -172,16 +176,18 @@ impl SharePartitions {
         self.refresh(&partition).then_some(partition).ok_or(ShareError::NotLeader)
     }
 
-    /// Starts a group at offset 0 of a dormant partition, which stays so. With `latest`, it would miss the first records otherwise.
+    /// Starts a group at offset 0 of a dormant partition, which stays so, or of one whose new log has no leader yet.
+    /// With `latest`, it would miss the first records otherwise.
     pub(super) async fn start_dormant(&self, key: &Key) -> Result<(), ShareError> {
-        if !self.has_started(key) && self.replicas.is_dormant_now(key.0).await? {
+        let is_empty =
+            || self.replicas.partition_of(key.0.0, key.0.1).map_or(true, |log| log.next_offset() == 0);
+        if !self.has_started(key) && (self.replicas.is_dormant_now(key.0).await? || is_empty()) {
             self.take(key, Some(0)).await?;
         }
         Ok(())
     }
 
     async fn first_offset(&self, log: &Partition, group: &str) -> Result<i64, ShareError> {
-        log.group().confirm_lead().await.map_err(|_| ShareError::NotLeader)?;
         let end = log.next_offset();
         Ok(match self.replicas.meta.read(|state| state.group_settings(group).share_offset_reset()) {
             OffsetReset::Earliest => log.start_offset(),
@@ -228,45 +234,28 @@ impl SharePartitions {
         loop {
             self.unsaved.added.notified().await;
             let keys = std::mem::take(&mut *lock(&self.unsaved.keys));
-            let partitions: Vec<_> = {
-                let open = lock(&self.open);
-                keys.iter()
-                    .filter_map(|key| open.get(key))
-                    .filter(|it| it.saved.borrow().is_some())
-                    .cloned()
-                    .collect()
-            };
-            self.save(partitions).await;
+            let (mut entry, mut bytes) = (Vec::new(), 0);
+            for key in keys {
+                let Some(partition) = lock(&self.open).get(&key).cloned() else { continue };
+                let Some(save) = partition.unsaved_state() else { continue };
+                bytes += save.stored_bytes();
+                entry.push((partition, save));
+                if bytes >= ENTRY_BYTES {
+                    self.save(std::mem::take(&mut entry)).await;
+                    bytes = 0;
+                }
+            }
+            if !entry.is_empty() {
+                self.save(entry).await;
+            }
         }
     }
 
-    async fn save(&self, mut partitions: Vec<Arc<SharePartition>>) {
-        let (mut saves, mut versions) = (Vec::new(), Vec::new());
-        partitions.retain(|partition| {
-            let (window, (place, group)) = (lock(&partition.window), &partition.key);
-            let (number, owner) = (window.version(), partition.owner);
-            let is_unsaved = partition.saved.borrow().is_some_and(|saved| saved < number);
-            if is_unsaved {
-                saves.push(ShareSave {
-                    group: group.to_string(),
-                    place: *place,
-                    owner,
-                    number,
-                    state: window.durable(),
-                });
-                versions.push(number);
-            }
-            is_unsaved
-        });
-        if saves.is_empty() {
-            return;
-        }
-        let counted = match self
-            .replicas
-            .meta
-            .change(&ShareChange::Save { saves, now_ms: now_ms(&self.replicas.env) })
-            .await
-        {
+    async fn save(&self, entry: Vec<(Arc<SharePartition>, ShareSave)>) {
+        let (partitions, saves): (Vec<_>, Vec<_>) =
+            entry.into_iter().map(|(partition, save)| ((partition, save.number), save)).unzip();
+        let change = ShareChange::Save { saves, now_ms: now_ms(&self.replicas.env) };
+        let counted = match self.replicas.meta.change(&change).await {
             Ok(ShareAnswer::Saved(counted)) => counted,
             failed => {
                 tracing::warn!(
@@ -276,9 +265,9 @@ impl SharePartitions {
                 Vec::new()
             }
         };
-        for (index, partition) in partitions.iter().enumerate() {
+        for (index, (partition, version)) in partitions.iter().enumerate() {
             if counted.get(index) == Some(&true) {
-                partition.note_saved(versions[index]);
+                partition.note_saved(*version);
                 dead_letters::start_moving(partition, &self.replicas, &self.router);
             } else {
                 partition.close();

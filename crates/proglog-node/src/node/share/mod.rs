@@ -17,5 +17,5 @@ mod window;
 pub use error::ShareError;
 pub use leader::SharePartitions;
 pub use partition::Delivery;
-pub use session::{ShareSession, Turns};
+pub use session::{ShareSession, ShareTurn};
 pub use window::{Acknowledgement, Acquired, Demand};

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::batches::{Batches, Segment};
 use super::error::ShareError;
 use super::window::{Acquired, Demand, Window, Worker};
-use crate::meta::Place;
+use crate::meta::{Place, ShareSave};
 
 /// A partition and a group.
 pub(super) type Key = (Place, Arc<str>);
@@ -84,6 +84,20 @@ impl SharePartition {
         result
     }
 
+    /// What the metadata log lacks of an open partition.
+    pub(super) fn unsaved_state(&self) -> Option<ShareSave> {
+        let (window, (place, group)) = (lock(&self.window), &self.key);
+        let (number, owner) = (window.version(), self.owner);
+        let is_unsaved = self.saved.borrow().is_some_and(|saved| saved < number);
+        is_unsaved.then(|| ShareSave {
+            group: group.to_string(),
+            place: *place,
+            owner,
+            number,
+            state: window.durable(),
+        })
+    }
+
     pub(super) fn note_saved(&self, version: u64) {
         lock(&self.window).note_saved(version);
         self.saved.send_modify(|saved| *saved = saved.map(|_| version));
@@ -135,13 +149,15 @@ impl SharePartition {
 
     /// Waits until it is the caller's turn, and there are records or the partition is closed.
     pub(super) async fn turn(&self) -> Turn {
-        let turn = Arc::clone(&self.batches).lock_owned().await;
+        let mut turn = Arc::clone(&self.batches).lock_owned().await;
         loop {
             let (mut progress, mut changed) = (self.log.progress(), pin!(self.changed.notified()));
             changed.as_mut().enable();
             if self.is_ready() {
                 return turn;
             }
+            // A waiting fetch keeps the sweep from doing this.
+            turn.forget_before(lock(&self.window).start());
             tokio::select! {
                 biased;
                 () = changed => {}

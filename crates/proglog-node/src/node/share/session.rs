@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use proglog_replication::raft::Bug;
+use proglog_wire::threads::lock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -31,8 +32,9 @@ pub struct ShareSession {
     fetches: usize,
 }
 
-/// The partitions in which a fetch may acquire records now. Other fetches wait until this is used or dropped.
-pub struct Turns(Vec<(Arc<SharePartition>, Turn)>);
+/// The partition in which a fetch may acquire records now, if any. Other fetches wait until this is used or dropped.
+#[derive(Default)]
+pub struct ShareTurn(Option<(Arc<SharePartition>, Turn)>);
 
 impl ShareSession {
     pub fn new(leader: &Arc<SharePartitions>, group: &str, member: &str) -> ShareSession {
@@ -121,30 +123,30 @@ impl ShareSession {
     }
 
     /// Waits until a partition has records for this fetch, or must be prepared again. It can be cancelled.
-    pub async fn wait(&mut self) -> Turns {
+    pub async fn wait(&mut self) -> ShareTurn {
         let ShareSession { wanted, dormant, .. } = self;
-        let mut turns = Vec::from_iter(wanted.iter().find_map(|it| Some((Arc::clone(it), it.try_turn()?))));
-        if turns.is_empty() {
-            let open = wanted.iter().map(|it| it.turn().map(|turn| Some((Arc::clone(it), turn))).boxed());
-            let woken = dormant.iter_mut().map(|news| news.changed().map(|_| None).boxed());
-            let waits = open.chain(woken).chain([std::future::pending().boxed()]);
-            turns.extend(select_all(waits).await.0);
+        if let ready @ Some(_) = wanted.iter().find_map(|it| Some((Arc::clone(it), it.try_turn()?))) {
+            return ShareTurn(ready);
         }
-        Turns(turns)
+        let open = wanted.iter().map(|it| it.turn().map(|turn| Some((Arc::clone(it), turn))).boxed());
+        let woken = dormant.iter_mut().map(|news| news.changed().map(|_| None).boxed());
+        let waits = open.chain(woken).chain([std::future::pending().boxed()]);
+        ShareTurn(select_all(waits).await.0)
     }
 
     /// Acquires records, first where the fetch has its turn, and then wherever there are more.
     pub async fn deliver(
         &mut self,
-        turns: Turns,
+        ShareTurn(mut first_turn): ShareTurn,
         demand: &mut Demand,
     ) -> Vec<(Place, Result<Delivery, ShareError>)> {
-        let first = turns.0.first().map(|(partition, _)| partition.key.0);
-        let (mut turns, mut delivered) = (turns.0, Vec::new());
+        let first = first_turn.as_ref().map(|(partition, _)| partition.key.0);
+        let mut delivered = Vec::new();
         let mut others = self.wanted.iter().filter(|partition| Some(partition.key.0) != first);
         while !demand.is_met()
-            && let Some((partition, turn)) =
-                turns.pop().or_else(|| others.by_ref().find_map(|it| Some((Arc::clone(it), it.try_turn()?))))
+            && let Some((partition, turn)) = first_turn
+                .take()
+                .or_else(|| others.by_ref().find_map(|it| Some((Arc::clone(it), it.try_turn()?))))
         {
             let delivery = partition.deliver(turn, &self.worker, demand).await;
             if !delivery.as_ref().is_ok_and(|delivery| delivery.acquired.is_empty()) {
@@ -164,6 +166,10 @@ impl ShareSession {
             (place, delivery)
         });
         join_all(confirming).await
+    }
+
+    pub fn has_locks(&self) -> bool {
+        self.partitions.values().any(|partition| lock(&partition.window).has_locks_of(self.worker.session))
     }
 
     /// Releases the member's records, and returns when others can get them.

@@ -113,7 +113,7 @@ impl Span {
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) rules: Rules,
-    /// Whether the metadata log is short of room for ranges.
+    /// Whether the metadata log is short of room for ranges. The window then grows to one record at most.
     pub(super) is_constrained: bool,
     start: i64,
     end: i64,
@@ -151,6 +151,10 @@ impl Window {
 
     pub(super) fn locked_records(&self) -> u64 {
         self.spans.iter().filter(|span| span.is_locked_to(|_| true)).map(Span::len).sum()
+    }
+
+    pub(super) fn has_locks_of(&self, session: u64) -> bool {
+        self.spans.iter().any(|span| span.is_locked_to(|worker| worker.session == session))
     }
 
     /// What outlives the leader. A delivery counts once it has ended.
@@ -191,8 +195,8 @@ impl Window {
     }
 
     fn room(&self) -> i64 {
-        match self.is_constrained && !self.spans.is_empty() {
-            true => 0,
+        match self.is_constrained {
+            true => self.spans.is_empty().into(),
             false => self.rules.max_locks - (self.end - self.start),
         }
     }
@@ -212,9 +216,8 @@ impl Window {
         {
             let (mut end, deliveries) = match self.spans.get(self.index_of(first)) {
                 Some(span) => (span.end, span.deliveries),
-                None => {
-                    (first.saturating_add(self.room() + if demand.is_strict { 0 } else { OVERSHOOT_MAX }), 0)
-                }
+                None if demand.is_strict || self.is_constrained => (first.saturating_add(self.room()), 0),
+                None => (first.saturating_add(self.room() + OVERSHOOT_MAX), 0),
             };
             end = end.min(batch.end);
             if demand.is_strict {
@@ -223,7 +226,7 @@ impl Window {
             // A record that kills its workers must not use up the last try of others.
             let comes_alone = self.rules.delivery_limit > 2 && deliveries + 1 >= self.rules.delivery_limit;
             if comes_alone {
-                if !acquired.is_empty() {
+                if demand.has_batch || !acquired.is_empty() {
                     demand.records = 0;
                     break;
                 }

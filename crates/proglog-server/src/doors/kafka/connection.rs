@@ -27,6 +27,7 @@ use crate::doors::budget::{Budget, Taken};
 use crate::doors::context::stopping;
 use crate::doors::lobby::Seat;
 use crate::doors::receive::{FREE_BYTES, NotReceived, receive};
+use crate::doors::share_session::ShareSessions;
 
 /// Requests of one connection that wait for their answers.
 const ON_THEIR_WAY_MAX: usize = 64;
@@ -86,7 +87,12 @@ pub(in crate::doors) async fn serve(
     context.budget = context.budget.for_connection();
     let budget = context.budget.clone();
     let share_sessions = Arc::clone(&context.share_sessions);
-    let requests = Requests { reader, inbox: BytesMut::new(), acting: None };
+    let requests = Requests {
+        reader,
+        inbox: BytesMut::new(),
+        acting: None,
+        share_sessions: Arc::clone(&share_sessions),
+    };
     let metrics = Arc::clone(context.node.metrics());
     let writing = write_answers(writer, answers, &budget, &metrics);
     tokio::pin!(writing);
@@ -226,6 +232,17 @@ async fn write(writer: &mut WriteHalf<BoxStream>, mut answer: Answer, budget: &B
     }
 }
 
+/// `None` if the client is silent for too long. A worker may be so while it has locks, which would end with its connection.
+async fn unless_idle<T>(next: impl Future<Output = T>, has_locks: impl Fn() -> bool) -> Option<T> {
+    let mut next = pin!(next);
+    loop {
+        match timeout(IDLE_MAX, &mut next).await {
+            Err(_) if has_locks() => {}
+            next => return next.ok(),
+        }
+    }
+}
+
 /// The requests of a connection, each after its length.
 struct Requests {
     reader: ReadHalf<BoxStream>,
@@ -233,6 +250,7 @@ struct Requests {
     inbox: BytesMut,
     /// It closes when the last request that brings no records has had its effect.
     acting: Option<oneshot::Receiver<()>>,
+    share_sessions: Arc<ShareSessions>,
 }
 
 impl Requests {
@@ -245,7 +263,8 @@ impl Requests {
         bytes_max: usize,
         unmuted: impl Future<Output = ()>,
     ) -> Result<Option<(Bytes, Taken)>, Ended> {
-        match timeout(IDLE_MAX, self.next_length()).await.unwrap_or(Ok(None)) {
+        let share_sessions = Arc::clone(&self.share_sessions);
+        match unless_idle(self.next_length(), || share_sessions.have_locks()).await.unwrap_or(Ok(None)) {
             Ok(Some(length)) if length > bytes_max => Err(Ended::TooLarge(length)),
             Ok(Some(length)) => {
                 unmuted.await;
@@ -301,6 +320,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn a_silent_worker_keeps_its_connection_while_it_has_locks() {
+        let begun = tokio::time::Instant::now();
+        let has_locks = || begun.elapsed() < 3 * IDLE_MAX;
+        assert_eq!(unless_idle(tokio::time::sleep(2 * IDLE_MAX), has_locks).await, Some(()));
+        assert_eq!(unless_idle(tokio::time::sleep(2 * IDLE_MAX), has_locks).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_reader_that_pauses_is_ended_only_if_its_memory_is_what_others_lack() {
         for (bytes, is_ended) in [(200 << 10, false), (2 << 20, true)] {
             let budget = Budget::new(8 << 20);
@@ -319,7 +346,8 @@ mod tests {
     async fn check_framing(stream: BoxStream, mut sent: &[u8]) {
         let (budget, bytes_max) = (Budget::new(64 << 20), 2 * PLAIN_REQUEST_BYTES_MAX);
         let (reader, _writer) = tokio::io::split(stream);
-        let mut requests = Requests { reader, inbox: BytesMut::new(), acting: None };
+        let mut requests =
+            Requests { reader, inbox: BytesMut::new(), acting: None, share_sessions: Arc::default() };
         while sent.len() >= 6 {
             let length = sent.get_u32() as usize;
             let is_produce = sent.starts_with(&ProduceRequest::API.key.to_be_bytes());

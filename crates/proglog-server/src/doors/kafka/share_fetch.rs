@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use proglog_kafka::protocol::share::{
     ACKNOWLEDGE_ACCEPT, ACKNOWLEDGE_GAP, ACKNOWLEDGE_REJECT, ACKNOWLEDGE_RELEASE, ACKNOWLEDGE_RENEW,
     AcknowledgementBatch, AcquiredRecords, SESSION_CLOSE_EPOCH, SESSION_OPEN_EPOCH,
@@ -13,12 +14,12 @@ use proglog_kafka::protocol::share::{
 };
 use proglog_kafka::protocol::{ErrorCode, encode_response};
 use proglog_node::access::{Action, Resource};
+use proglog_node::groups::SHARE_ID_BYTES_MAX;
 use proglog_node::meta::{MetaState, Place, QuotaKey};
-use proglog_node::node::{Acknowledgement, Delivery, Demand, ShareError};
+use proglog_node::node::{Acknowledgement, Delivery, Demand, ShareError, ShareTurn};
 use tokio::time::{Instant, sleep_until};
 
 use super::faults::{Because, Coded, Failure};
-use super::groups::ID_BYTES_MAX;
 use super::hints::Hints;
 use super::{Answer, Asked, Context, WAIT_MAX};
 use crate::doors::budget::Taken;
@@ -38,9 +39,13 @@ type Outcomes<T> = BTreeMap<TopicIdPartition, Result<T, Failure>>;
 fn failure(error: ShareError) -> Failure {
     let code = match &error {
         ShareError::Partition(fault) => fault.code(),
+        // Java's share consumer throws at codes that it does not expect, and fetches again after these.
+        ShareError::Read(error) if error.code() == ErrorCode::OFFSET_OUT_OF_RANGE => {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        }
+        ShareError::Full => ErrorCode::KAFKA_STORAGE_ERROR,
         ShareError::Read(error) => error.code(),
         ShareError::NotShareGroup => ErrorCode::GROUP_ID_NOT_FOUND,
-        ShareError::Full => ErrorCode::GROUP_MAX_SIZE_REACHED,
         ShareError::Level => ErrorCode::UNSUPPORTED_VERSION,
         ShareError::NotLocked | ShareError::RenewalDisabled => ErrorCode::INVALID_RECORD_STATE,
         ShareError::NeverAcquired => ErrorCode::INVALID_REQUEST,
@@ -55,7 +60,7 @@ fn session_of(
     member: Option<String>,
     epoch: i32,
 ) -> Result<Session, Failure> {
-    let group = group.filter(|id| (1..=ID_BYTES_MAX).contains(&id.len()));
+    let group = group.filter(|id| (1..=SHARE_ID_BYTES_MAX).contains(&id.len()));
     let group =
         group.ok_or_else(|| ErrorCode::INVALID_REQUEST.because("the group id is empty or too long"))?;
     context.may(Action::Consume, Resource::group(&group))?;
@@ -361,11 +366,11 @@ async fn acquire(
         }
         let failed = session.locks.prepare(&places).await;
         fetched.extend(failed.into_iter().map(|(place, error)| (key_of(place), Err(failure(error)))));
-        let turns = tokio::select! {
+        let turn = tokio::select! {
             biased;
             () = context.share_sessions.until_closed() => return (fetched, None),
             () = stopping(&mut stop) => return (fetched, None),
-            turns = session.locks.wait() => turns,
+            turn = session.locks.wait() => turn,
             () = std::future::ready(()), if !fetched.is_empty() => return (fetched, None),
             () = sleep_until(deadline) => return (fetched, None),
         };
@@ -380,8 +385,19 @@ async fn acquire(
                 false => return (fetched, None),
             }
         }
-        let mut taken = budget.take_answer(demand.bytes).await;
-        let delivered = session.locks.deliver(turns, &mut demand).await;
+        let (turn, mut taken) = match budget.take_answer(demand.bytes).now_or_never() {
+            Some(taken) => (turn, taken),
+            None => {
+                // Other workers must not wait for this one's memory.
+                drop(turn);
+                tokio::select! {
+                    biased;
+                    () = context.share_sessions.until_closed() => return (fetched, None),
+                    taken = budget.take_answer(demand.bytes) => (ShareTurn::default(), taken),
+                }
+            }
+        };
+        let delivered = session.locks.deliver(turn, &mut demand).await;
         fetched.extend(
             delivered.into_iter().map(|(place, delivery)| (key_of(place), delivery.map_err(failure))),
         );

@@ -62,6 +62,8 @@ fn a_released_record_comes_first_once_it_is_saved_and_alone_for_its_last_try() {
         save(window);
     }
     assert_eq!(fetch(window, 1, 10, false, now), [(0..1, 5)]);
+    let mut with_other_partition = Demand { records: 10, bytes: 0, is_strict: false, has_batch: true };
+    assert!(!window.acquire(0..10, &worker(2), now, &mut with_other_partition, &mut Vec::new()));
     window.expire(now + LOCK);
     assert_eq!((window.start(), fetch(window, 1, 10, false, now)), (1, vec![(1..2, 5)]));
 }
@@ -83,12 +85,13 @@ fn one_bad_acknowledgement_undoes_its_list() {
 }
 
 #[test]
-fn a_constrained_window_takes_new_records_only_when_it_is_empty() {
+fn a_constrained_window_takes_one_record_at_a_time() {
     let (window, now) = (&mut Window::new(&ShareState::default(), RULES), Instant::now());
     window.is_constrained = true;
-    assert_eq!(fetch(window, 1, 50, false, now), [(0..10, 1)]);
-    window.acknowledge("1", &[(0..10, Accept)], now).unwrap();
-    assert_eq!(fetch(window, 1, 50, false, now), [(10..20, 1)]);
+    assert_eq!(fetch(window, 1, 50, false, now), [(0..1, 1)]);
+    assert_eq!(fetch(window, 2, 50, false, now), []);
+    window.acknowledge("1", &[(0..1, Accept)], now).unwrap();
+    assert_eq!(fetch(window, 1, 50, false, now), [(1..2, 1)]);
 }
 
 /// What is known of one offset.
