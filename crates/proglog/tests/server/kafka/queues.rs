@@ -258,3 +258,34 @@ async fn dead_letters_wait_for_their_topic_across_a_restart_and_the_status_says_
     }
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compacted_records_are_finished_without_a_worker() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "cleanup.policy=compact segment.ms=1 min.cleanable.dirty.ratio=0").await;
+    configure(&at, &[EARLIEST]).await;
+    for key in ["first", "k", "k", "k", "k"] {
+        produce(&at, "t", batch_of(Compression::None, Producer::NONE, &[(Some(key), 1)])).await;
+    }
+    until("the compaction", async || batches(&fetch(&at, "t", from(0)).await).len() == 2).await;
+    let mut worker = Worker::new(&running, "a").await;
+    assert_eq!(worker.fetch(10).await, [(0..=0, 1), (4..=4, 1)]);
+    assert_eq!([worker.acknowledge(0..=0, ACCEPT).await, worker.acknowledge(4..=4, ACCEPT).await], ["ok"; 2]);
+    assert_eq!(start_offset(&running), Some(5));
+    running.stop().await;
+}
+
+#[test]
+fn a_queue_is_drained_on_a_disk_that_others_have_filled() {
+    let Some(disk) = lsfs_proof::SmallDisk::mount("200m") else { return };
+    let serving = crate::command::Serving::start(&disk.path("data"), 0);
+    let run = |args: &[&str], input: &[u8]| pipe(&[args, &["--server", &serving.server]].concat(), input);
+    run(&["group", "settings", "q", "-c", EARLIEST], b"");
+    run(&["produce", "t"], b"one\ntwo\n");
+    assert_eq!(run(&["consume", "t", "--queue", "q", "--count", "1"], b""), "one\n");
+    disk.fill("other");
+    assert_eq!(run(&["consume", "t", "--queue", "q", "--count", "1"], b""), "two\n");
+    std::fs::remove_file(disk.path("other")).unwrap();
+    run(&["produce", "t"], b"three\n");
+    assert_eq!(run(&["consume", "t", "--queue", "q", "--count", "1"], b""), "three\n");
+}
