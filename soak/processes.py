@@ -56,6 +56,7 @@ class Process:
         self.name, self.is_running = name, False
 
     def start(self, *words: str, **environment: str) -> None:
+        self.started_at = time.monotonic()
         with open(f"{self.name}.log", "ab") as log:
             self.child = subprocess.Popen(words, stdout=log, stderr=log, env=os.environ | environment)
         self.is_running = True

@@ -46,15 +46,18 @@ class Worker(Client):
         settings = {"group.id": GROUP, "share.acknowledgement.mode": "explicit"}
         self.consumer = kafka.ShareConsumer(kafka_settings(self.cluster, settings))
         self.consumer.subscribe([JOBS])
-        self.subscribed_at = self.fetched_after = time.monotonic()
+        self.subscribed_at = time.monotonic()
+        self.waits_since: float | None = None
 
     def step(self) -> None:
+        # A fetch outlasts a poll that times out, and its records may be finished by others before a later poll returns
+        # them. But librdkafka starts one only in a poll, after it has returned the records of the one before.
+        self.waits_since = self.waits_since or time.monotonic()
         if not (records := list(self.consumer.poll(0.5))):
             return
-        # A fetch outlasts a poll that times out, and its records may be finished by others before a later poll returns
-        # them. But librdkafka starts no fetch until a poll has returned the records of the one before.
-        fetched_after, self.fetched_after = self.fetched_after, time.monotonic()
-        jobs = []
+        # No fetch outlasts a restart of all nodes, which is when the last confirmations would be lost.
+        fetched_after = max(self.waits_since, min(node.started_at for node in self.cluster.nodes))
+        self.waits_since, jobs = None, []
         for record in records:
             expect(not record.error(), f"{JOBS}/{record.partition()} has at {record.offset()}: {record.error()}")
             jobs.append(job := int(name_of(record.value())))
