@@ -24,11 +24,29 @@ use super::routing::has_logins;
 /// A wrong password is answered after this time, as in Kafka.
 pub(super) const WRONG_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a path needs. `name` is the topic or group in it.
-fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &str) -> Result<(), Denied> {
+/// What a path needs. `name` is the topic or group in it. A denial comes with its message.
+fn authorize(
+    node: &Node,
+    caller: &Caller,
+    method: &Method,
+    uri: &Uri,
+    name: &str,
+) -> Result<(), (Denied, String)> {
     use Action::{Admin, Alter, Consume, Delete, Describe, Produce};
 
-    let may = |action, resource: Resource<'_>| node.authorizer().authorize(caller, action, resource);
+    let needs = |operation: Operation, resource: Resource<'_>| {
+        node.authorizer().authorize(caller, operation, resource).map_err(|denied| {
+            let message = match &denied {
+                // It has only an action, and those of groups and of the cluster do not include their settings.
+                Denied::Forbidden { principal, resource, .. } => {
+                    format!("{principal} is not allowed `{operation}` on {resource}")
+                }
+                other => other.to_string(),
+            };
+            (denied, message)
+        })
+    };
+    let may = |action: Action, resource: Resource<'_>| needs(action.into(), resource);
     let (topic, group, default) =
         (Resource::topic(name), Resource::group(name), Resource::topic(DEFAULT_TOPIC));
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
@@ -52,8 +70,9 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("GET", ["v1", "topics", _, "records" | "tail" | "search" | "export", ..]) => may(Consume, topic),
         ("POST", ["v1", "topics", _, "records" | "webhook"]) => may(Produce, topic),
         ("GET", ["v1", "tables", _]) | ("POST", ["v1", "tables", _, "sync"]) => may(Consume, topic),
-        ("PATCH", ["v1", "topics", _]) | ("POST", ["v1", "tables", _, "rebuild"]) => may(Alter, topic)
-            .and_then(|()| node.authorizer().authorize(caller, Operation::AlterConfigs, topic)),
+        ("PATCH", ["v1", "topics", _]) | ("POST", ["v1", "tables", _, "rebuild"]) => {
+            may(Alter, topic).and_then(|()| needs(Operation::AlterConfigs, topic))
+        }
         ("DELETE", ["v1", "topics", _]) | ("POST", ["v1", "topics", _, "trim"]) => may(Delete, topic),
         ("GET", ["v1", "tables", _, "misfits"]) => may(Consume, topic),
         ("GET", ["v1", "topic-settings"]) | ("POST", ["console", "session"]) => Ok(()),
@@ -61,24 +80,16 @@ fn authorize(node: &Node, caller: &Caller, method: &Method, uri: &Uri, name: &st
         ("PATCH", ["v1", "groups", _]) => may(Consume, group),
         // The body says whether it is a dry run, so the handler checks the rest.
         ("POST", ["v1", "groups", _, "reset" | "delete-offsets"]) => may(Describe, group),
-        ("GET", ["v1", "groups", _, "settings"]) => {
-            node.authorizer().authorize(caller, Operation::DescribeConfigs, group)
-        }
-        ("PATCH", ["v1", "groups", _, "settings"]) => {
-            node.authorizer().authorize(caller, Operation::AlterConfigs, group)
-        }
+        ("GET", ["v1", "groups", _, "settings"]) => needs(Operation::DescribeConfigs, group),
+        ("PATCH", ["v1", "groups", _, "settings"]) => needs(Operation::AlterConfigs, group),
         ("DELETE", ["v1", "groups", _]) => may(Delete, group),
         ("GET", ["v1", "transactions", _]) => may(Describe, Resource::transactional_id(name)),
         ("POST", ["v1", "transactions", _, "abort"]) => may(Produce, Resource::transactional_id(name)),
         ("GET", ["metrics"] | ["v1", "metrics" | "history"] | ["v1", "cluster" | "observers", ..]) => {
             may(Describe, Resource::CLUSTER)
         }
-        ("GET", ["v1", "quotas"]) => {
-            node.authorizer().authorize(caller, Operation::DescribeConfigs, Resource::CLUSTER)
-        }
-        ("PATCH", ["v1", "quotas"]) => {
-            node.authorizer().authorize(caller, Operation::AlterConfigs, Resource::CLUSTER)
-        }
+        ("GET", ["v1", "quotas"]) => needs(Operation::DescribeConfigs, Resource::CLUSTER),
+        ("PATCH", ["v1", "quotas"]) => needs(Operation::AlterConfigs, Resource::CLUSTER),
         ("POST", ["v1", "cluster", ..]) => may(Alter, Resource::CLUSTER),
         // The files of `lsfs up`.
         ("GET", ["v1", "files", _]) => may(Consume, Resource(ResourceKind::Namespace, name)),
@@ -229,7 +240,7 @@ async fn pass(
             request.extensions_mut().insert(Arc::clone(&caller));
             on_behalf_of(caller, next.run(request)).await
         }
-        Err(denied) => refusal(request.headers(), codes_of(&denied), denied.to_string()),
+        Err((denied, message)) => refusal(request.headers(), codes_of(&denied), message),
     }
 }
 

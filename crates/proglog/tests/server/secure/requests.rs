@@ -246,6 +246,8 @@ async fn each_path_of_http_needs_its_rules() {
         let asked = async || format!("{line}: {}", http(&running, line, body).await);
         check(&running, needed, asked, |answer| answer.contains("HTTP/1.1 403")).await;
     }
+    let refusal = http(&running, "GET /v1/groups/g/settings", "").await;
+    assert!(refusal.contains("is not allowed `describe-configs` on group:g"), "{refusal}");
     set_rules(&running, &[]).await;
     for (line, body, _) in paths {
         assert!(http(&running, line, body).await.starts_with("HTTP/1.1 401"), "{line}");
