@@ -178,7 +178,8 @@ pub(super) async fn leave(
     let mut members = Vec::with_capacity(request.members.len());
     for MemberIdentity { member_id, group_instance_id, .. } in request.members {
         let left = groups.leave(&request.group_id, &member_id, group_instance_id.as_deref()).await;
-        if left == Err(GroupFault::Elsewhere) {
+        // Clients retry only after an error of the whole request.
+        if matches!(left, Err(GroupFault::Elsewhere | GroupFault::Unavailable)) {
             return LeaveGroupResponse { error_code: code_of(&left), ..LeaveGroupResponse::default() };
         }
         members.push(MemberResponse { member_id, group_instance_id, error_code: code_of(&left) });
