@@ -28,6 +28,7 @@ CHAPTERS = [
     operations.passwords,
     operations.acls,
     queues.consumers,
+    queues.a_group_with_a_member,
     queues.groups,
     operations.with_a_dead_node,
 ]
@@ -42,6 +43,8 @@ KAFKA_SETTINGS = {
     "group.consumer.assignor.offload.enable": "false",
     "group.share.assignment.interval.ms": "0",
     "group.share.assignor.offload.enable": "false",
+    "group.share.heartbeat.interval.ms": "500",
+    "group.share.min.heartbeat.interval.ms": "500",
     "share.coordinator.state.topic.num.partitions": "1",
     "log.cleaner.dedupe.buffer.size": "4194304",
     "controller.quorum.append.linger.ms": "0",
