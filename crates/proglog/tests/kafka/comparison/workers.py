@@ -131,8 +131,15 @@ class Worker:
     def says(self, what: str | None, *acks: Ack, **fields: Any) -> Struct:
         return self.ask(what, self.acknowledge(*acks, **fields))
 
+    def close(self) -> None:
+        """Kafka sees a reset of the group only after the connections of its last sessions have ended."""
+        self.says(None, Topics=[], ShareSessionEpoch=CLOSE)
+        self.connection.close()
+
     def _in_session(self, acks: Sequence[Ack]) -> Struct:
-        batches = [{"FirstOffset": first, "LastOffset": last, "AcknowledgeTypes": kinds} for first, last, *kinds in acks]
+        batches = [
+            {"FirstOffset": first, "LastOffset": last, "AcknowledgeTypes": kinds} for first, last, *kinds in acks
+        ]
         partitions = [{"PartitionIndex": one, "AcknowledgementBatches": batches} for one in self.partitions]
         topics = [{"TopicId": self.topic.id, "Partitions": partitions}]
         return {"GroupId": self.group, "MemberId": self.id, "ShareSessionEpoch": self.session_epoch, "Topics": topics}

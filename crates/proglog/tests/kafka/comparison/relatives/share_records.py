@@ -1,11 +1,32 @@
 """Records of share groups (KIP-932): sessions, locks, acknowledgements and delivery counts."""
 
 from comparison.batches import TRANSACTIONAL, batch
-from comparison.requests import delete_records, delete_topics, find_coordinator, init_producer_id, metadata, produce, request
+from comparison.requests import (
+    delete_records,
+    delete_topics,
+    find_coordinator,
+    init_producer_id,
+    metadata,
+    produce,
+    request,
+)
 from comparison.runs import scenario
 from comparison.script import Stuck
-from comparison.views import without
-from comparison.workers import ACCEPT, CLOSE, GAP, OPEN, REJECT, RELEASE, RENEW, Worker, joined, outcome, set_group, share_offsets
+from comparison.views import refused, without
+from comparison.workers import (
+    ACCEPT,
+    CLOSE,
+    GAP,
+    OPEN,
+    REJECT,
+    RELEASE,
+    RENEW,
+    Worker,
+    joined,
+    outcome,
+    set_group,
+    share_offsets,
+)
 
 BOTH = ("ShareFetch", "ShareAcknowledge")
 MARKERS = {2, 5, 9}
@@ -208,8 +229,8 @@ def impossible_share_fetches(s):
     lost, beyond, early = Worker(s, "lost", s.missing), Worker(s, "beyond", topic), Worker(s, "early", topic)
     beyond.partitions = [7]
     lost.looks(None, Topics=[])
-    lost.says("an acknowledgement for an unknown topic", (0, 0, ACCEPT))
-    lost.looks("a fetch of an unknown topic")
+    lost.ask("an acknowledgement for an unknown topic", lost.acknowledge((0, 0, ACCEPT)), refused)
+    lost.ask("a fetch of an unknown topic", lost.fetch(ShareSessionEpoch=OPEN), refused)
     beyond.looks("a fetch of an unknown partition")
     beyond.says("an acknowledgement for an unknown partition", (0, 0, ACCEPT))
     early.looks("a session without partitions", Topics=[])
@@ -234,8 +255,8 @@ def queues_of_deleted_records(s):
     a.says("the records after the new start", (6, 8, ACCEPT))
     a.looks("the deleted ones do not return")
     s.do(delete_topics(topic.name))
-    a.says("an acknowledgement for a deleted topic", (6, 8, ACCEPT))
-    a.looks("a fetch of a deleted topic")
+    a.ask("an acknowledgement for a deleted topic", a.acknowledge((6, 8, ACCEPT)), refused)
+    a.ask("a fetch of a deleted topic", a.fetch(ShareSessionEpoch=OPEN), refused)
 
 
 @scenario()
