@@ -163,9 +163,9 @@ impl ShareMember {
             rack_id: None,
             subscribed_topic_names: (member_epoch == JOIN_EPOCH).then(|| topics.to_vec()),
         };
-        // The server's words for this error say what is wrong with the group.
+        // An error that lasts is reported below, with the server's words.
         let heard = self.client.ask_coordinator(&self.group, &request, |heard| {
-            if heard.error_code == ErrorCode::GROUP_ID_NOT_FOUND.0 { 0 } else { heard.error_code }
+            if ErrorCode(heard.error_code).is_passing() { heard.error_code } else { 0 }
         });
         let heard =
             accept(&self.what(), heard.await?, |heard| (heard.error_code, heard.error_message.clone()))?;

@@ -15,10 +15,14 @@ use super::reconciling::{JOINS, LEAVES};
 use super::{Coordinator, GROUP_BYTES_MAX, GroupFault};
 use crate::meta::{AssignedChange, AssignedGroup, AssignedMember, GROUP_LEVEL, MetaState};
 
+/// The longest id of a share group. Each save of acknowledgements repeats it.
+pub const SHARE_ID_BYTES_MAX: usize = 255;
 /// The most that Kafka can be configured to take.
 const MEMBERS_MAX: usize = 1000;
 /// What the members of all share groups can take of the metadata log's state.
 const BYTES_MAX: usize = 16 << 20;
+/// A larger group grows only within the first half of that, so that a few of them do not lock all others out.
+const SMALL_GROUP_BYTES: usize = 64 << 10;
 /// What a member and a text take there, beside the letters.
 const MEMBER_BYTES: usize = 128;
 const TEXT_BYTES: usize = 4;
@@ -47,23 +51,44 @@ pub struct ShareHeard {
 #[derive(Default)]
 pub(super) struct ShareSessions {
     term: u64,
-    /// By group and member.
-    heard_at: BTreeMap<String, BTreeMap<String, Instant>>,
+    /// When the sessions end, by group and member. A new timeout counts from the next heartbeat, which brings the new interval.
+    deadlines: BTreeMap<String, BTreeMap<String, Instant>>,
     /// What all members take at most. It is counted anew with each look for late ones.
     bytes: usize,
+    /// The table of share partitions has no room for another group.
+    is_crowded: bool,
 }
 
 impl ShareSessions {
+    fn count(&mut self, state: &MetaState) {
+        self.bytes = share_groups(state).map(|(_, group)| bytes_of(group)).sum();
+        self.is_crowded = state.share_budgets().has_too_many_partitions;
+    }
+
+    /// Lets the members of a group take more.
+    fn take_room(&mut self, had: usize, wanted: usize, is_new: bool) -> Result<(), GroupFault> {
+        let more = wanted.saturating_sub(had);
+        let most = if wanted > SMALL_GROUP_BYTES { BYTES_MAX / 2 } else { BYTES_MAX };
+        if is_new && self.is_crowded || more > 0 && (wanted > GROUP_BYTES_MAX || self.bytes + more > most) {
+            return Err(GroupFault::Full);
+        }
+        self.bytes += more;
+        Ok(())
+    }
+
     /// The members that were silent for too long. Forgets those that are gone, and begins the sessions of those that are new here.
     fn late_in(&mut self, state: &MetaState, id: &str, group: &AssignedGroup) -> BTreeSet<String> {
-        let timeout = state.group_settings(id).share_session_timeout();
-        let heard_at = self.heard_at.entry(id.to_string()).or_default();
-        heard_at.retain(|member, _| group.members.contains_key(member));
-        let is_late = |member: &&String| {
-            heard_at.entry((*member).clone()).or_insert_with(Instant::now).elapsed() > timeout
-        };
+        let (now, timeout) = (Instant::now(), state.group_settings(id).share_session_timeout());
+        let deadlines = self.deadlines.entry(id.to_string()).or_default();
+        deadlines.retain(|member, _| group.members.contains_key(member));
+        let is_late = |member: &&String| *deadlines.entry((*member).clone()).or_insert(now + timeout) < now;
         group.members.keys().filter(is_late).cloned().collect()
     }
+}
+
+/// The share groups that have members.
+fn share_groups(state: &MetaState) -> impl Iterator<Item = (&String, &AssignedGroup)> {
+    state.assigned_groups().iter().filter(|(id, group)| !group.members.is_empty() && state.is_share_group(id))
 }
 
 /// The number of partitions of these topics, by topic id.
@@ -103,22 +128,18 @@ fn begin_epoch(group: &mut AssignedGroup, state: &MetaState) {
     group.partitions = share_subscriptions(state, group);
 }
 
-/// Whether a heartbeat changes nothing, and its member knows its partitions.
-fn is_routine(state: &MetaState, id: &str, beat: &ShareHeartbeat) -> bool {
-    let Some(group) = state.assigned_groups().get(id).filter(|_| state.is_share_group(id)) else {
-        return false;
-    };
-    let is_current = |member: &AssignedMember| {
-        member.epoch == beat.epoch
-            && member.epoch == group.epoch
-            && share_assignment(state, member)
-                .iter()
-                .all(|(id, count)| group.partitions.get(id) == Some(count))
-    };
-    beat.topics.is_none()
-        && beat.rack.is_none()
-        && group.members.get(&beat.member_id).is_some_and(is_current)
-        && group.partitions.keys().all(|id| state.name_of(*id).is_some())
+/// Whether a heartbeat changes nothing, and its member knows its partitions. `None` if there is no such member.
+fn is_routine(state: &MetaState, id: &str, beat: &ShareHeartbeat) -> Option<bool> {
+    let group = state.assigned_groups().get(id).filter(|_| state.is_share_group(id))?;
+    let member = group.members.get(&beat.member_id)?;
+    let is_known = |(id, count)| group.partitions.get(&id) == Some(&count);
+    Some(
+        beat.topics.is_none()
+            && (beat.rack.is_none() || beat.rack == member.rack)
+            && [member.epoch, group.epoch] == [beat.epoch; 2]
+            && share_assignment(state, member).into_iter().all(is_known)
+            && group.partitions.keys().all(|id| state.name_of(*id).is_some()),
+    )
 }
 
 /// Applies a heartbeat, and returns the member's epoch and assignment.
@@ -158,15 +179,17 @@ fn hear(
 }
 
 impl Coordinator {
-    /// Refuses the requests of share groups until all nodes know them.
-    pub fn check_share_level(&self) -> Result<(), GroupFault> {
+    /// Refuses the requests of share groups at other nodes, and until all nodes know them.
+    pub fn check_share_coordinator(&self) -> Result<(), GroupFault> {
+        // First, since another node may not have heard of the level yet, and that error ends a client.
+        self.meta.coordinating_term().ok_or(GroupFault::Elsewhere)?;
         if self.meta.read(MetaState::level) < GROUP_LEVEL { Err(GroupFault::ShareLevel) } else { Ok(()) }
     }
 
     /// Refuses a request of consumer groups that names a share group.
     pub fn check_not_share(&self, id: &str) -> Result<(), GroupFault> {
         match self.meta.read(|state| state.is_share_group(id)) {
-            true => self.share_sessions().and(Err(GroupFault::IsShareGroup)),
+            true => self.check_share_coordinator().and(Err(GroupFault::IsShareGroup)),
             false => Ok(()),
         }
     }
@@ -177,6 +200,7 @@ impl Coordinator {
         let mut sessions = lock(&self.share_sessions);
         if sessions.term != term {
             *sessions = ShareSessions { term, ..ShareSessions::default() };
+            self.meta.read(|state| sessions.count(state));
         }
         Ok(sessions)
     }
@@ -184,23 +208,32 @@ impl Coordinator {
     /// Lets a member of a share group join, stay or leave. The first one creates the group.
     pub async fn share_heartbeat(&self, id: &str, beat: ShareHeartbeat) -> Result<ShareHeard, GroupFault> {
         let (member_id, joins) = (beat.member_id.clone(), beat.epoch == JOINS);
+        let (timeout, interval) = self.meta.read(|state| {
+            let settings = state.group_settings(id);
+            (settings.share_session_timeout(), settings.share_heartbeat_interval())
+        });
         let note_heard = || {
             let mut sessions = self.share_sessions()?;
-            sessions.heard_at.entry(id.to_string()).or_default().insert(member_id.clone(), Instant::now());
+            let deadlines = sessions.deadlines.entry(id.to_string()).or_default();
+            deadlines.insert(member_id.clone(), Instant::now() + timeout);
             Ok::<(), GroupFault>(())
         };
-        let (epoch, assignment) = match self.meta.read(|state| is_routine(state, id, &beat)) {
-            true => (beat.epoch, None),
-            false => {
+        let is_routine = self.meta.read(|state| is_routine(state, id, &beat));
+        if is_routine.is_some() {
+            // It lives, even if its new epoch cannot be written.
+            note_heard()?;
+        }
+        let (epoch, assignment) = match is_routine {
+            Some(true) => (beat.epoch, None),
+            _ => {
                 let _turn = self.heartbeats.turn(id).await;
-                self.change_share_group(id, joins, |group, state| hear(group, state, beat)).await?
+                let heard =
+                    self.change_share_group(id, joins, |group, state| hear(group, state, beat)).await?;
+                note_heard()?;
+                heard
             }
         };
-        if epoch == LEAVES {
-            return Ok(ShareHeard { epoch, assignment, interval: Duration::ZERO });
-        }
-        note_heard()?;
-        let interval = self.meta.read(|state| state.group_settings(id).share_heartbeat_interval());
+        let interval = if epoch == LEAVES { Duration::ZERO } else { interval };
         Ok(ShareHeard { epoch, assignment, interval })
     }
 
@@ -217,8 +250,10 @@ impl Coordinator {
         may_create: bool,
         change: impl FnOnce(&mut AssignedGroup, &MetaState) -> Result<T, GroupFault>,
     ) -> Result<T, GroupFault> {
-        self.check_share_level()?;
-        self.share_sessions().map(drop)?;
+        self.check_share_coordinator()?;
+        if id.len() > SHARE_ID_BYTES_MAX {
+            return Err(GroupFault::LongShareId);
+        }
         self.check_room_for(id)?;
         // The metadata log does not know a classic group whose first members are joining.
         let has_classic_members = self.has_members(id);
@@ -231,28 +266,19 @@ impl Coordinator {
             let mut group = before.clone();
             Ok((change(&mut group, state)?, exists, before, group))
         });
-        let (result, before, mut group) = match changed {
+        let (result, exists, before, mut group) = match changed {
             // Some of these errors end a client, so no former leader may give them.
             Err(fault) => return self.confirm().await.and(Err(fault)),
             Ok((result, true, before, group)) if group == before => return Ok(result),
-            Ok((result, _, before, group)) => (result, before, group),
+            Ok(changed) => changed,
         };
-        self.take_share_room(bytes_of(&before), bytes_of(&group))?;
+        self.share_sessions()?.take_room(bytes_of(&before), bytes_of(&group), !exists)?;
         let gone = before.members.keys().filter(|id| !group.members.contains_key(*id)).cloned().collect();
         group.members.retain(|id, member| before.members.get(id) != Some(member));
         let change = AssignedChange::ShareMembers { id: id.to_string(), now_ms: self.now_ms(), group, gone };
         // If it is refused, another change has come first, and the client asks again.
         self.meta.change_here(&change).await?.map_err(|_| GroupFault::Unavailable)?;
         Ok(result)
-    }
-
-    fn take_share_room(&self, had: usize, wanted: usize) -> Result<(), GroupFault> {
-        let (mut sessions, more) = (self.share_sessions()?, wanted.saturating_sub(had));
-        if more > 0 && (wanted > GROUP_BYTES_MAX || sessions.bytes + more > BYTES_MAX) {
-            return Err(GroupFault::Full);
-        }
-        sessions.bytes += more;
-        Ok(())
     }
 
     /// Removes the members that were silent for their group's session timeout.
@@ -262,20 +288,14 @@ impl Coordinator {
     }
 
     fn share_groups_with_late_members(&self) -> Result<Vec<String>, GroupFault> {
-        let (mut sessions, mut ids) = (self.share_sessions()?, Vec::new());
-        self.meta.read(|state| {
-            sessions.heard_at.retain(|id, _| state.is_share_group(id) && state.members_of(id) > 0);
-            sessions.bytes = 0;
-            for (id, group) in state.assigned_groups() {
-                if !group.members.is_empty() && state.is_share_group(id) {
-                    sessions.bytes += bytes_of(group);
-                    if !sessions.late_in(state, id, group).is_empty() {
-                        ids.push(id.clone());
-                    }
-                }
-            }
-        });
-        Ok(ids)
+        let mut sessions = self.share_sessions()?;
+        Ok(self.meta.read(|state| {
+            sessions.deadlines.retain(|id, _| state.is_share_group(id) && state.members_of(id) > 0);
+            sessions.count(state);
+            let late =
+                share_groups(state).filter(|(id, group)| !sessions.late_in(state, id, group).is_empty());
+            late.map(|(id, _)| id.clone()).collect()
+        }))
     }
 
     async fn remove_late_members(&self, id: String) {
@@ -327,6 +347,19 @@ mod tests {
                 Err(GroupFault::FencedEpoch)
             );
         }
+    }
+
+    #[test]
+    fn large_groups_leave_room_for_small_ones() {
+        let mut sessions = ShareSessions::default();
+        let mut count = |bytes| (0..).take_while(|_| sessions.take_room(0, bytes, true).is_ok()).count();
+        assert_eq!([GROUP_BYTES_MAX + 1, GROUP_BYTES_MAX, SMALL_GROUP_BYTES].map(&mut count), [0, 2, 128]);
+        assert_eq!(sessions.take_room(GROUP_BYTES_MAX, GROUP_BYTES_MAX - 1, false), Ok(()));
+        let mut crowded = ShareSessions { is_crowded: true, ..ShareSessions::default() };
+        assert_eq!(
+            [true, false].map(|is_new| crowded.take_room(0, 1, is_new)),
+            [Err(GroupFault::Full), Ok(())]
+        );
     }
 
     #[test]

@@ -279,11 +279,7 @@ async fn print_queue(
     output: &mut Output,
     stop: &StopRequest,
 ) -> anyhow::Result<()> {
-    for topic in worker.new_topics().await? {
-        tracing::warn!(
-            "the queue is new to {topic}, and by default skips the records that are there; `group reset` moves its start"
-        );
-    }
+    let mut new_topics = worker.new_topics().await?;
     let schemas = Origin::Server(Box::new(args.server.clone()));
     let mut printer = Printer::begin(args, topics, TopicOffsets::new(), schemas, output)?;
     // A fetch is short, and is not cancelled: its records would use up a delivery.
@@ -292,6 +288,15 @@ async fn print_queue(
         let mut records = locked.take();
         records.truncate(usize::try_from(printer.left).unwrap_or(usize::MAX));
         let (printed, is_last) = (records.len(), locked.is_drained() && !args.follow);
+        // A queue that starts at the beginning needs no hint.
+        new_topics.retain(|name| records.iter().all(|(topic, _)| topics[*topic] != name));
+        if locked.is_drained() {
+            for topic in new_topics.drain(..) {
+                tracing::warn!(
+                    "the queue is new to {topic}, and by default skips the records that are there; `group reset` moves its start"
+                );
+            }
+        }
         printer.decoding.note_fetch();
         records.into_iter().try_for_each(|(topic, record)| printer.print(topic, record, output))?;
         output.flush().context(CANNOT_WRITE)?;

@@ -111,11 +111,10 @@ pub(super) async fn describe(
 
 fn described(context: &Context, id: &str, room: &mut usize) -> Result<DescribedShareGroup, Failure> {
     context.may(Action::Describe, Resource::group(id))?;
-    context.node.groups().check_share_level()?;
     if id.is_empty() {
         return Err(ErrorCode::INVALID_GROUP_ID.into());
     }
-    context.node.meta().coordinating_term().ok_or(ErrorCode::NOT_COORDINATOR)?;
+    context.node.groups().check_share_coordinator()?;
     let group = context.node.meta().read(|state| {
         if !state.is_share_group(id) {
             return Err(GroupFault::NoShareGroup.into());
@@ -138,6 +137,16 @@ fn described(context: &Context, id: &str, room: &mut usize) -> Result<DescribedS
     Ok(group)
 }
 
+/// Counts partitions towards the limit of an answer. Once that is passed, no room is left.
+pub(super) fn take_room(room: &mut usize, partitions: usize) -> Result<(), Failure> {
+    let left = room.checked_sub(partitions);
+    *room = left.unwrap_or(0);
+    left.map(drop).ok_or_else(|| {
+        ErrorCode::POLICY_VIOLATION
+            .because("the answer would have too many partitions: describe fewer groups at once")
+    })
+}
+
 fn members_of(
     context: &Context,
     state: &MetaState,
@@ -146,10 +155,7 @@ fn members_of(
 ) -> Result<Vec<DescribedShareMember>, Failure> {
     let assignments = Vec::from_iter(group.members.values().map(|member| share_assignment(state, member)));
     let partitions = assignments.iter().flatten().map(|(_, count)| *count as usize).sum();
-    *room = room.checked_sub(partitions).ok_or_else(|| {
-        ErrorCode::POLICY_VIOLATION
-            .because("the answer would have too many partitions: describe fewer groups at once")
-    })?;
+    take_room(room, partitions)?;
     let members = group.members.iter().zip(assignments).map(|((id, member), assignment)| {
         let topics = assignment.into_iter().map(|(id, count)| DescribedPartitions {
             topic_id: context.topic_uuid(id),

@@ -14,19 +14,25 @@ use proglog_kafka::protocol::share::{
 use proglog_node::access::{Action, Resource};
 use proglog_node::api::GroupOffset;
 use proglog_node::groups::{GroupFault, by_topic, share_subscriptions};
-use proglog_node::meta::{MetaError, MetaState, Place, Refused, Topic};
+use proglog_node::meta::{MetaError, MetaState, Place, Refused};
 use proglog_node::node::{ENDS_AT_ONCE, OffsetError};
 
 use super::commits::consumed;
 use super::faults::{Because, Coded, Failure};
 use super::groups::check_group;
 use super::repeats::{keep_last, once};
+use super::share_groups::take_room;
 use super::{Asked, Context};
 
 /// The start offset or lag of a partition that the group has not fetched yet.
 const UNKNOWN: i64 = -1;
 /// From this version on, a description has lags.
 const WITH_LAG: i16 = 1;
+/// The most partitions in one description. Those without a start offset are not stored, so nothing else bounds them.
+const DESCRIBED_PARTITIONS_MAX: usize = 500_000;
+
+/// The end offsets that leaders were asked for, each once for all groups of a request.
+type Ends = BTreeMap<Place, Option<i64>>;
 
 fn start_offset(state: &MetaState, id: &str, place: Place) -> Option<i64> {
     Some(state.group(id).filter(|_| state.is_share_group(id))?.offsets.get(&place)?.offset)
@@ -38,7 +44,7 @@ fn refused(error: MetaError) -> Failure {
 
 /// Makes sure that this node knows the last change of all share groups.
 async fn confirm(context: &Context) -> Result<(), Failure> {
-    context.node.groups().check_share_level()?;
+    context.node.groups().check_share_coordinator()?;
     Ok(context.node.groups().confirm().await?)
 }
 
@@ -47,27 +53,24 @@ pub(super) async fn describe(
     asked: &Asked,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
-    let (confirmed, mut groups) = (confirm(context).await, Vec::new());
+    let (confirmed, mut room, mut groups) = (confirm(context).await, DESCRIBED_PARTITIONS_MAX, Vec::new());
+    let mut ends = (asked.version >= WITH_LAG).then(Ends::new);
     for DescribeShareOffsetsGroup { group_id, topics } in once(request.groups, |group| group.group_id.clone())
     {
         let allowed = context.may(Action::Describe, Resource::group(&group_id)).map_err(Failure::from);
-        let allowed = allowed.and(confirmed.clone());
-        let mut described = Vec::new();
-        if allowed.is_ok() {
-            // Some clients name a topic more than once, with other partitions.
+        let wanted = allowed.and(confirmed.clone()).and_then(|()| {
+            // The group counts too, so that none is looked up without room.
+            take_room(&mut room, 1)?;
             let mut wanted = topics.unwrap_or_else(|| all_topics(context, &group_id));
+            // Some clients name a topic more than once, with other partitions.
             keep_last(&mut wanted, |topic| (topic.topic_name.clone(), &mut topic.partitions), |index| *index);
-            for topic in wanted {
-                described.push(describe_topic(context, &group_id, topic, asked.version >= WITH_LAG).await);
-            }
-        }
-        let (error_code, error_message) = Failure::fields(&allowed);
-        groups.push(DescribeShareOffsetsGroupResponse {
-            group_id,
-            topics: described,
-            error_code,
-            error_message,
+            take_room(&mut room, wanted.iter().map(|topic| topic.partitions.len()).sum()).map(|()| wanted)
         });
+        let ((error_code, error_message), mut topics) = (Failure::fields(&wanted), Vec::new());
+        for topic in wanted.unwrap_or_default() {
+            topics.push(describe_topic(context, &group_id, topic, ends.as_mut()).await);
+        }
+        groups.push(DescribeShareOffsetsGroupResponse { group_id, topics, error_code, error_message });
     }
     DescribeShareGroupOffsetsResponse { throttle_time_ms: 0, groups }
 }
@@ -87,20 +90,37 @@ fn all_topics(context: &Context, id: &str) -> Vec<DescribeShareOffsetsTopic> {
     visible.map(|(_, topic_name, partitions)| DescribeShareOffsetsTopic { topic_name, partitions }).collect()
 }
 
+/// The lags are unknown without `ends`, and where no leader answers.
 async fn describe_topic(
     context: &Context,
     id: &str,
     DescribeShareOffsetsTopic { topic_name, partitions }: DescribeShareOffsetsTopic,
-    with_lag: bool,
+    mut ends: Option<&mut Ends>,
 ) -> DescribeShareOffsetsTopicResponse {
+    let (meta, router) = (context.node.meta(), context.node.router());
     let denied = context.may(Action::Describe, Resource::topic(&topic_name)).err();
-    let topic =
-        &context.node.meta().read(|state| state.topic(&topic_name).filter(|_| denied.is_none()).cloned());
-    let partitions = stream::iter(partitions).map(|partition_index| async move {
-        let found = match topic {
-            Some(topic) => position(context, id, topic, partition_index as u32, with_lag).await,
-            None => None,
-        };
+    let topic = meta.read(|state| state.topic(&topic_name).filter(|_| denied.is_none()).cloned());
+    if let (Some(topic), Some(ends)) = (&topic, &mut ends) {
+        let mut places = Vec::from_iter(partitions.iter().map(|index| (topic.id, *index as u32)));
+        meta.read(|state| {
+            places.retain(|place| !ends.contains_key(place) && start_offset(state, id, *place).is_some())
+        });
+        let asked = stream::iter(places).map(|place| async move {
+            (place, router.describe(topic, place.1).await.ok().map(|info| info.next_offset))
+        });
+        ends.extend(asked.buffered(ENDS_AT_ONCE).collect::<Vec<_>>().await);
+    }
+    let position = |place: Place| {
+        let end = ends.as_ref().and_then(|ends| *ends.get(&place)?);
+        let (start, lag) = meta.read(|state| {
+            let (start, stored) = (start_offset(state, id, place)?, state.share_partition(id, place));
+            let lag_until = |end| end - start - stored.map_or(0, |stored| stored.finished_in(start..end));
+            Some((start, end.map_or(UNKNOWN, |end| lag_until(end).max(0))))
+        })?;
+        Some((start, router.leader_of(place.0, place.1).map_or(-1, |(_, term)| term as i32), lag))
+    };
+    let partitions = partitions.into_iter().map(|partition_index| {
+        let found = topic.as_ref().and_then(|topic| position((topic.id, partition_index as u32)));
         let (start_offset, leader_epoch, lag) = found.unwrap_or((UNKNOWN, -1, UNKNOWN));
         let ErrorCode(error_code) = denied.unwrap_or(ErrorCode::NONE);
         DescribeShareOffsetsPartitionResponse {
@@ -113,30 +133,10 @@ async fn describe_topic(
         }
     });
     DescribeShareOffsetsTopicResponse {
-        partitions: partitions.buffered(ENDS_AT_ONCE).collect().await,
+        partitions: partitions.collect(),
         topic_id: topic.as_ref().map_or(0, |topic| context.topic_uuid(topic.id)),
         topic_name,
     }
-}
-
-/// The start offset, leader epoch and lag of a partition that has a start offset. The lag is unknown if no leader answers.
-async fn position(
-    context: &Context,
-    id: &str,
-    topic: &Topic,
-    number: u32,
-    with_lag: bool,
-) -> Option<(i64, i32, i64)> {
-    let (place, router) = ((topic.id, number), context.node.router());
-    let (start, ranges) = context.node.meta().read(|state| {
-        Some((start_offset(state, id, place)?, state.share_partition(id, place).cloned().unwrap_or_default()))
-    })?;
-    let end = match with_lag {
-        true => router.describe(topic, number).await.ok().map(|info| info.next_offset),
-        false => None,
-    };
-    let lag = end.map_or(UNKNOWN, |end| (end - start - ranges.finished_in(start..end)).max(0));
-    Some((start, router.leader_of(topic.id, number).map_or(-1, |(_, term)| term as i32), lag))
 }
 
 /// Refuses a change to anything but a share group without members. The metadata log checks the members again.

@@ -103,6 +103,7 @@ async fn each_member_gets_all_partitions_and_stale_epochs_are_fenced() {
         (beat("none", "a", 1), "GroupIdNotFound"),
         (beat("q", "b", -2), "InvalidRequest"),
         (beat("", "b", 0), "InvalidRequest"),
+        (beat(&"g".repeat(256), "b", 0), "InvalidRequest"),
         (beat("q", &"c".repeat(37), 0), "InvalidRequest"),
         (beat("q", "c", 0).with_subscribed_topic_names(Some(Vec::new())), "InvalidRequest"),
     ] {
@@ -142,16 +143,19 @@ async fn each_member_gets_all_partitions_and_stale_epochs_are_fenced() {
 async fn a_silent_member_is_removed_after_the_session_timeout_of_its_group() {
     use incremental_alter_configs_request::*;
     let (_dir, running, at) = start().await;
-    let configs = one!(AlterableConfig, name: name("share.session.timeout.ms"), value: Some(name("1000")));
-    let resources =
-        one!(AlterConfigsResource, resource_type: 32, resource_name: name("short"), configs: configs);
-    let altered = call(&at, 1, with!(IncrementalAlterConfigsRequest, resources: resources)).await;
-    assert_eq!(altered.responses[0].error_message, None);
-    assert_eq!(call(&at, 1, beat("usual", "a", 0)).await.heartbeat_interval_ms, 5000);
+    assert_eq!(call(&at, 1, beat("shortened", "a", 0)).await.heartbeat_interval_ms, 5000);
+    for group in ["shortened", "short"] {
+        let configs =
+            one!(AlterableConfig, name: name("share.session.timeout.ms"), value: Some(name("1000")));
+        let resources =
+            one!(AlterConfigsResource, resource_type: 32, resource_name: name(group), configs: configs);
+        let altered = call(&at, 1, with!(IncrementalAlterConfigsRequest, resources: resources)).await;
+        assert_eq!(altered.responses[0].error_message, None);
+    }
     assert!(call(&at, 1, beat("short", "a", 0)).await.heartbeat_interval_ms < 1000);
     until("the member is removed", async || &*described(&at, "short").await.group_state == "Empty").await;
     assert_eq!(hear(&at, beat("short", "a", 2)).await.0, "UnknownMemberId");
-    assert_eq!(hear(&at, beat("usual", "a", 2)).await.0, "ok");
+    assert_eq!(hear(&at, beat("shortened", "a", 2)).await.0, "ok", "it had not heard the new interval");
     running.stop().await;
 }
 
@@ -217,6 +221,8 @@ async fn start_offsets_change_only_while_the_group_is_empty() {
     create(&at, "t", "").await;
     produce(&at, "t", batch_at(&[1; 10])).await;
     assert_eq!(delete_offsets(&at, "q").await, ["GroupIdNotFound"]);
+    assert_eq!(alter(&at, &"g".repeat(255), "t", &[(0, 0)]).await, ["ok", "ok"]);
+    assert_eq!(alter(&at, &"g".repeat(256), "t", &[(0, 0)]).await, ["InvalidRequest"]);
     let altered = alter(&at, "q", "t", &[(0, 4), (1, -2), (2, 0), (-1, 0)]).await;
     assert_eq!(altered, ["ok", "ok", "InvalidRequest", "UnknownTopicOrPartition", "UnknownTopicOrPartition"]);
     assert_eq!(alter(&at, "q", "none", &[(0, 4)]).await, ["ok", "UnknownTopicOrPartition"]);
@@ -260,6 +266,32 @@ async fn share_groups_are_offered_only_when_all_nodes_know_them() {
     assert_eq!(hear(&new.address(), beat("q", "a", 0)).await.0, "UnsupportedVersion");
     assert_eq!(alter(&new.address(), "q", "t", &[(0, 0)]).await, ["UnsupportedVersion"]);
     stop_all([old, new]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_members_stay_when_another_node_coordinates() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = crate::cluster::start(dir.path(), 3).await;
+    let coordinator = async |nodes: &[Running]| {
+        let find = || nodes.iter().position(|it| it.node.meta().coordinating_term().is_some());
+        until("a coordinator", async || find().is_some()).await;
+        find().unwrap()
+    };
+    let first = coordinator(&nodes).await;
+    let (at, other) = (nodes[first].address(), nodes[(first + 1) % 3].address());
+    create(&at, "t", "").await;
+    assert_eq!(hear(&at, beat("q", "a", 0)).await.1, 2);
+    assert_eq!(hear(&at, beat("q", "b", 0)).await.1, 3);
+    for request in [beat("q", "b", 3), beat("q", "b", 9), beat("q", "c", 0), beat("none", "a", 1)] {
+        assert_eq!(hear(&other, request).await.0, "NotCoordinator");
+    }
+    assert_eq!(said(described(&other, "q").await.error_code), "NotCoordinator");
+    assert_eq!(alter(&other, "q", "t", &[(0, 0)]).await, ["NotCoordinator"]);
+    nodes.remove(first).stop().await;
+    let at = nodes[coordinator(&nodes).await].address();
+    assert_eq!(hear(&at, beat("q", "b", 3)).await, ("ok".into(), 3, None));
+    assert_eq!(hear(&at, beat("q", "a", 2)).await, ("ok".into(), 3, Some(vec![0, 1])));
+    stop_all(nodes).await;
 }
 
 /// Acquires exactly this many records.
@@ -314,6 +346,8 @@ async fn each_node_shows_the_backlog_the_records_in_flight_and_the_redeliveries(
         })
         .await;
     }
+    let in_flight = nodes.iter().flat_map(|running| running.node.admin().records_in_flight());
+    assert_eq!(Vec::from_iter(in_flight), [("q".to_string(), 3)]);
     assert_eq!(starts(&coordinator().unwrap(), "q").await, [(0, 7)]);
     let last_words = |arguments: &[&str]| {
         let printed = pipe(&[arguments, &["--server", &at]].concat(), b"");
@@ -360,6 +394,12 @@ async fn the_command_accepts_what_it_has_printed_and_nothing_else() {
     run(&["group", "reset", "q", "--topic", "t", "--to", "beginning"], "");
     assert_eq!(consume(&[]).lines().count(), 10);
     run(&["group", "delete", "q"], "");
+    run(&["group", "settings", "q", "-c", "share.auto.offset.reset=earliest"], "");
+    let all = status(&[]);
+    assert!(text(&all.stdout).lines().count() == 10 && !text(&all.stderr).contains("is new"), "{all:?}");
+    run(&["group", "delete", "q"], "");
+    let long = proglog(&["consume", "t", "--queue", &"g".repeat(256), "--server", &at]).output().unwrap();
+    assert!(text(&long.stderr).contains("at most 255 bytes"), "{long:?}");
     run(&["consume", "t", "--group", "q"], "");
     assert!(text(&status(&[]).stderr).contains("is a consumer group"));
     running.stop().await;
