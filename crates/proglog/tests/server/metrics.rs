@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use lsfs_proof::python;
 use proglog::api::ClusterFigures;
+use proglog::client::ShareConsumer;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -194,6 +195,13 @@ async fn every_metric_of_the_list_is_there_and_moves() {
     for (group, lag) in [(HARMLESS, 2.0), ("before the start", 3.0), ("past the end", 0.0)] {
         assert_eq!(seen.sum("proglog_group_lag_records", &[group]), lag, "{group}");
     }
+
+    pipe(&["group", "settings", "jobs", "--server", &server, "-c", "share.auto.offset.reset=earliest"], b"");
+    let mut worker = ShareConsumer::join(nodes[0].client().await, "jobs", &["orders"], false).await.unwrap();
+    while worker.fetch(2).await.unwrap().take().is_empty() {}
+    seen.until("proglog_share_in_flight_records", &["jobs"], |locked| locked == 2.0);
+    assert_eq!(seen.sum("proglog_group_lag_records", &["jobs"]), 3.0);
+    worker.close().await.unwrap();
 
     send(&server, &fetch(b"absent", 0)).read_exact(&mut [0; 4]).unwrap();
     seen.until("proglog_request_failures_total", &["kafka", "consume"], |failed| failed > 0.0);

@@ -103,6 +103,19 @@ impl Admin {
         unknown
     }
 
+    /// By share group, the records that this node has locked to workers. Call it off the async threads.
+    pub fn records_in_flight(&self) -> BTreeMap<String, u64> {
+        let mut all = BTreeMap::<String, u64>::new();
+        for (place, _) in self.replicas.partitions.all() {
+            for (group, usage) in self.share_partitions.usage(place) {
+                *all.entry(shown(&group)).or_default() += usage.in_flight;
+            }
+        }
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|(_, records)| Reverse(*records));
+        all.into_iter().take(GROUPS_MAX).collect()
+    }
+
     fn sum_up(&self, partitions: &[PartitionFigures]) -> NodeFigures {
         let metrics = &self.metrics;
         let door = |door: Door| {

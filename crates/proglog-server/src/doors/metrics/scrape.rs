@@ -292,7 +292,10 @@ impl Scrape {
         let counters = &self.context.node.metrics().share_records;
         let counts =
             ShareEvent::ALL.map(|(event, name)| ([("event", name)], counters[event as usize].clone()));
-        out.many("proglog_share_records", "Records of share groups, by what has happened to them.", counts)
+        out.many("proglog_share_records", "Records of share groups, by what has happened to them.", counts)?;
+        let in_flight = self.context.node.admin().records_in_flight();
+        let in_flight = in_flight.iter().map(|(group, records)| ([("group", group)], gauge(*records)));
+        out.many("proglog_share_in_flight_records", "Records that are locked to workers.", in_flight)
     }
 
     fn observers(&self, out: &mut Out) -> fmt::Result {
