@@ -1,7 +1,5 @@
 //! Consumers read from the follower in their rack (KIP-392).
 
-use std::path::Path;
-
 use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use fetch_request::FetchPartition;
 use fetch_response::PartitionData;
@@ -15,11 +13,12 @@ use super::wire::{ask, connect, hear, send};
 use super::*;
 use crate::command::{Serving, proglog, text};
 use crate::running::until;
+use crate::tiering::Site;
 
 const SENT_BACK: &str = "NotLeaderOrFollower";
 
 /// Node `number` in the rack `zone-number`, in a process of its own.
-fn spawn(dir: &Path, number: i32, first: &Running, serves: bool) -> Serving {
+fn spawn(site: &Site, number: i32, first: &Running, serves: bool) -> Serving {
     let mut command = proglog(&["serve", "--rpc-port=0", "--bind-addr=127.0.0.1:0"]);
     command.args([
         format!("--start-join-addrs={}", first.nodes_address),
@@ -27,16 +26,17 @@ fn spawn(dir: &Path, number: i32, first: &Running, serves: bool) -> Serving {
         format!("--rack=zone-{number}"),
         format!("--fetch-from-follower={serves}"),
     ]);
-    let serving = Serving::spawn(command.arg("--data-dir").arg(dir.join(number.to_string())));
+    command.arg("--store").arg(site.path("store")).arg("--data-dir").arg(site.path(&format!("n{number}")));
+    let serving = Serving::spawn(&mut command);
     serving.call(&format!("cluster status --wait 60 --nodes {number}"), "");
     serving
 }
 
 /// Three nodes, of which the first leads the topic `t`, which has one record.
-async fn cluster(dir: &Path, third_serves: bool) -> (Running, Serving, Serving) {
-    let first = Running::join(&dir.join("1"), "n1", &[]).await;
+async fn cluster(site: &Site, third_serves: bool) -> (Running, Serving, Serving) {
+    let first = site.start("n1", &[]).await;
     first.node.admin().set_defaults(Defaults { fetch_from_follower: true, ..Defaults::USUAL });
-    let (second, third) = (spawn(dir, 2, &first, true), spawn(dir, 3, &first, third_serves));
+    let (second, third) = (spawn(site, 2, &first, true), spawn(site, 3, &first, third_serves));
     first.node.admin().create_topic("t", 1, vec![vec![1, 2, 3]], Vec::new(), false).await.unwrap();
     let at = first.address();
     until("the first node takes a record", async || produce(&at, "t", batch_at(&[1])).await.error_code == 0)
@@ -90,8 +90,8 @@ fn the_option_needs_a_rack() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_serves_the_committed_records_to_its_rack() {
-    let dir = tempfile::tempdir().unwrap();
-    let (first, second, third) = cluster(dir.path(), false).await;
+    let site = Site::new();
+    let (first, second, third) = cluster(&site, false).await;
     let (leader, follower) = (&first.address(), &second.server);
     expect(leader, in_rack(2, from(0)), ("nothing", 2)).await;
     expect(follower, in_rack(2, from(0)), ("until 1", -1)).await;
@@ -142,9 +142,34 @@ async fn a_follower_serves_the_committed_records_to_its_rack() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_serves_tiered_records_but_no_aborted_ones() {
+    let site = Site::new();
+    let (first, second, _third) = cluster(&site, true).await;
+    let mut writer = Transactional::new(&first, "id", 600_000).await;
+    writer.write("aborted").await.unwrap();
+    assert_eq!(writer.end(false).await, "ok");
+    let (leader, follower) = (&first.address(), &second.server);
+    let committed = || in_rack(2, from(0)).with_isolation_level(1);
+    expect(follower, committed(), ("until 3", -1)).await;
+    produce(leader, "t", batch_at(&[1])).await;
+    let at_once = "-c remote.storage.enable=true -c remote.storage.delay.ms=0 -c local.retention.bytes=0";
+    second.call(&format!("topic alter t {at_once}"), "");
+    // Only the store has emptied the aborted batch.
+    until("the follower reads from the store", async || {
+        let records = only(call(follower, 12, committed()).await).records.unwrap_or_default();
+        let batches = proglog_wire::batch::each_verified(&records).filter(|(header, _)| !header.control);
+        batches.map(|(header, _)| header.base_offset).eq([0, 3])
+    })
+    .await;
+    assert!(!second.metrics().contains("\nproglog_store_reads_total 0\n"));
+    expect(leader, committed(), ("nothing", 2)).await;
+    first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_hangs_or_is_removed_loses_its_consumers() {
-    let dir = tempfile::tempdir().unwrap();
-    let (first, _second, third) = cluster(dir.path(), true).await;
+    let site = Site::new();
+    let (first, _second, third) = cluster(&site, true).await;
     let leader = &first.address();
     let signal = |signal| kill_process(Pid::from_child(&third.process), signal).unwrap();
     expect(leader, in_rack(3, from(0)), ("nothing", 3)).await;
@@ -167,8 +192,8 @@ async fn a_follower_that_hangs_or_is_removed_loses_its_consumers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_serves_under_a_new_leader_but_not_without_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let (first, second, third) = cluster(dir.path(), true).await;
+    let site = Site::new();
+    let (first, second, third) = cluster(&site, true).await;
     let old_epoch = epoch_at(&first.address()).await;
     first.stop().await;
     let (leader, follower) = (&second.server.clone(), &third.server);
