@@ -32,6 +32,22 @@ fn run_with_go(script: &str, arguments: &[&str]) {
     }
 }
 
+/// For those of them that make network namespaces.
+fn run_in_own_network(script: &str) {
+    if !lsfs_proof::has_programs(&["ip", "unshare"]) {
+        return;
+    }
+    let can_make_networks = ["-n", "-rn"].into_iter().any(|flags| {
+        let probe = command("unshare").args([flags, "ip", "link", "add", "nodes", "type", "bridge"]).output();
+        probe.is_ok_and(|output| output.status.success())
+    });
+    if can_make_networks {
+        run_with_go(script, &[]);
+    } else {
+        lsfs_proof::skip("this needs permission to make network namespaces");
+    }
+}
+
 #[test]
 #[ignore = "interop"]
 fn answers_differ_from_kafkas_recorded_ones_only_as_listed() {
@@ -60,18 +76,15 @@ fn each_input_counts_once_through_kills_of_nodes_and_programs() {
 #[test]
 #[ignore = "interop, alone"]
 fn clients_authenticate_in_every_way_through_a_balancer_and_a_rolling_restart() {
-    if !lsfs_proof::has_programs(&["ip", "nsenter", "openssl", "unshare"]) {
-        return;
+    if lsfs_proof::has_programs(&["nsenter", "openssl"]) {
+        run_in_own_network("programs/logins.py");
     }
-    let can_make_networks = ["-n", "-rn"].into_iter().any(|flags| {
-        let probe = command("unshare").args([flags, "ip", "link", "add", "nodes", "type", "bridge"]).output();
-        probe.is_ok_and(|output| output.status.success())
-    });
-    if can_make_networks {
-        run_with_go("programs/logins.py", &[]);
-    } else {
-        lsfs_proof::skip("this needs permission to make network namespaces");
-    }
+}
+
+#[test]
+#[ignore = "interop, alone"]
+fn the_share_group_tests_of_franz_go_pass() {
+    run_in_own_network("programs/queues.py");
 }
 
 #[test]
