@@ -9,11 +9,10 @@ use proglog_wire::threads::lock;
 use tokio::time::Instant;
 
 use super::group::ClassicSnapshot;
-use super::pattern::whole_pattern;
 use super::reconciling::{Heartbeat, JOINS, Topics};
 use super::{Coordinator, GROUP_BYTES_MAX, GroupFault};
 use crate::meta::{
-    AssignedChange, AssignedGroup, AssignedMember, GenerationStamp, GroupChange, MetaState, Place,
+    AssignedChange, AssignedGroup, AssignedMember, GenerationStamp, GroupChange, Place, Subscription,
     TRANSACTION_LEVEL,
 };
 
@@ -48,15 +47,17 @@ struct Sessions {
 #[derive(Clone, Copy)]
 struct Session {
     heard_at: Instant,
-    /// For a classic member, also since when it should join again.
+    /// The group's setting at its last heartbeat. Only with the next one does it learn the interval for a shorter session.
+    timeout: Option<Duration>,
+    /// For a classic member, since when it knows that it must join again.
     revoking_since: Option<Instant>,
-    /// [`MetaState::changes`] when its topics were last looked up.
+    /// [`MetaState::changes`](crate::meta::MetaState::changes) when its topics were last looked up.
     changes: Option<u64>,
 }
 
 impl Default for Session {
     fn default() -> Self {
-        Session { heard_at: Instant::now(), revoking_since: None, changes: None }
+        Session { heard_at: Instant::now(), timeout: None, revoking_since: None, changes: None }
     }
 }
 
@@ -111,17 +112,17 @@ impl Coordinator {
         Ok(sessions)
     }
 
-    /// Notes that a classic member lives. A join also restarts its rebalance timeout.
+    /// Notes that a classic member lives. Its rebalance timeout runs from when it is first told to join again.
     pub(super) fn renew_session(
         &self,
         id: &str,
         member_id: &str,
-        has_joined: bool,
+        must_rejoin: bool,
     ) -> Result<(), GroupFault> {
         let mut sessions = self.sessions()?;
         let session = sessions.all.entry((id.to_string(), member_id.to_string())).or_default();
         session.heard_at = Instant::now();
-        session.revoking_since.take_if(|_| has_joined);
+        session.revoking_since = must_rejoin.then(|| session.revoking_since.unwrap_or_else(Instant::now));
         Ok(())
     }
 
@@ -133,36 +134,34 @@ impl Coordinator {
         sees: impl Fn(&str) -> bool,
     ) -> Result<Heard, GroupFault> {
         self.check_not_share(id)?;
-        let (key, changes) =
-            ((id.to_string(), beat.member_id.clone()), Some(self.meta.read(MetaState::changes)));
-        let is_routine = self
-            .meta
-            .read(|state| state.assigned_groups().get(id).is_some_and(|group| group.is_routine(&beat)));
-        if let Some(session) =
-            self.sessions()?.all.get_mut(&key).filter(|known| is_routine && known.changes == changes)
-        {
-            session.heard_at = Instant::now();
-            return Ok(Heard { epoch: beat.epoch, partitions: None, is_waiting: false });
+        let key = (id.to_string(), beat.member_id.clone());
+        let (changes, timeout, is_routine) = self.meta.read(|state| {
+            let is_routine = state.assigned_groups().get(id).is_some_and(|group| group.is_routine(&beat));
+            (Some(state.changes()), state.group_settings(id).explicit_consumer_session_timeout(), is_routine)
+        });
+        let mut has_same_topics = false;
+        if let Some(session) = self.sessions()?.all.get_mut(&key).filter(|known| known.changes == changes) {
+            if is_routine {
+                (session.heard_at, session.timeout) = (Instant::now(), timeout);
+                return Ok(Heard { epoch: beat.epoch, partitions: None, is_waiting: false });
+            }
+            has_same_topics = true;
         }
         self.check_room_for(id)?;
-        let turn = self.heartbeats.turn(id).await;
+        let (pattern, mut matched) = self.match_topics(id, &beat, has_same_topics).await?;
+        matched.retain(|name| sees(name));
+        let _turn = self.heartbeats.turn(id).await;
         let upgrade = if beat.epoch == JOINS { self.plan_upgrade(id)? } else { None };
         let hear = |group: &mut AssignedGroup, topics: &Topics| {
-            let before = group
-                .members
-                .get(&beat.member_id)
-                .filter(|_| beat.epoch != JOINS)
-                .cloned()
-                .unwrap_or_default();
-            let mut matched = BTreeSet::new();
-            if let Some(pattern) =
-                beat.pattern.as_ref().or(Some(&before.subscription.pattern)).filter(|it| !it.is_empty())
+            let known = group.members.get(&beat.member_id).filter(|_| beat.epoch != JOINS);
+            // Another heartbeat of the member has overtaken this one.
+            if beat.epoch > JOINS
+                && beat.pattern.is_none()
+                && known.is_some_and(|known| known.subscription.pattern != pattern)
             {
-                let pattern = whole_pattern(pattern)?;
-                matched.extend(
-                    topics.keys().filter(|name| pattern.is_match(name.as_bytes()) && sees(name)).cloned(),
-                );
+                return Err(GroupFault::Unavailable);
             }
+            let before = known.cloned().unwrap_or_default();
             group.hear(&beat, matched, topics)?;
             Ok((before, group.members.get(&beat.member_id).filter(|_| beat.epoch >= JOINS).cloned()))
         };
@@ -173,12 +172,13 @@ impl Coordinator {
                 group = id,
                 "a member has group.protocol=consumer, so the server assigns the partitions from now on"
             );
+        }
+        if beat.epoch == JOINS {
             self.follow_conversion(id);
         }
-        drop(turn);
         let mut sessions = self.sessions()?;
         let session = sessions.all.entry(key).or_default();
-        (session.heard_at, session.changes) = (Instant::now(), changes);
+        (session.heard_at, session.timeout, session.changes) = (Instant::now(), timeout, changes);
         let Some(AssignedMember { epoch, target, granted, revoked, .. }) = after else {
             return Ok(Heard { epoch: beat.epoch, partitions: None, is_waiting: false });
         };
@@ -187,6 +187,30 @@ impl Coordinator {
             beat.is_full() || epoch != beat.epoch && epoch == before.epoch || granted != before.granted;
         let is_waiting = revoked.is_empty() && granted.len() < target.len();
         Ok(Heard { epoch, partitions: is_news.then(|| granted.into_keys().collect()), is_waiting })
+    }
+
+    /// A member's pattern after a heartbeat, and the topics that it matches.
+    async fn match_topics(
+        &self,
+        id: &str,
+        beat: &Heartbeat,
+        has_same_topics: bool,
+    ) -> Result<(String, BTreeSet<String>), GroupFault> {
+        let known = self.meta.read(|state| {
+            let member = state.assigned_groups().get(id)?.members.get(&beat.member_id)?;
+            (beat.epoch > JOINS).then(|| member.subscription.clone())
+        });
+        let Subscription { pattern: before, matched, .. } = known.unwrap_or_default();
+        let pattern = beat.pattern.clone().unwrap_or_else(|| before.clone());
+        let matched = if pattern.is_empty() || beat.epoch < JOINS {
+            BTreeSet::new()
+        } else if has_same_topics && pattern == before {
+            matched
+        } else {
+            let names = self.meta.read(|state| state.topics().map(|(name, _)| name.to_string()).collect());
+            self.matcher.filter(&pattern, names).await?
+        };
+        Ok((pattern, matched))
     }
 
     /// Changes a copy of a group, and writes what is different, together with its upgrade. The caller has the group's turn.
@@ -247,8 +271,10 @@ impl Coordinator {
     pub(crate) async fn end_sessions(&self, timeout: Duration) {
         for (id, late) in self.late_members(timeout).unwrap_or_default() {
             let remove = |group: &mut AssignedGroup, topics: &Topics| {
-                group.members.retain(|member, _| !late.contains(member));
-                group.assign(topics);
+                if late.iter().any(|member| group.members.contains_key(member)) {
+                    group.members.retain(|member, _| !late.contains(member));
+                    group.assign(topics);
+                }
                 Ok(())
             };
             let _turn = self.heartbeats.turn(&id).await;
@@ -265,19 +291,19 @@ impl Coordinator {
             let groups = state.assigned_groups().iter().filter(|(id, _)| !state.is_share_group(id));
             sessions.bytes = groups.clone().map(|(_, group)| bytes_of(group)).sum();
             for (id, group) in groups {
-                let timeout = state.group_settings(id).consumer_session_timeout(timeout);
+                let explicit = state.group_settings(id).explicit_consumer_session_timeout();
                 for (member_id, member) in &group.members {
                     let key = (id.clone(), member_id.clone());
-                    let mut session = known.remove(&key).unwrap_or_default();
-                    let (timeout, is_behind) = match &member.classic {
-                        Some(classic) => (
-                            Duration::from_millis(classic.session_timeout_ms.max(0) as u64),
-                            group.must_rejoin(member),
-                        ),
-                        None => (timeout, !member.revoked.is_empty()),
+                    let mut session = known
+                        .remove(&key)
+                        .unwrap_or_else(|| Session { timeout: explicit, ..Session::default() });
+                    let timeout = if let Some(classic) = &member.classic {
+                        Duration::from_millis(classic.session_timeout_ms.max(0) as u64)
+                    } else {
+                        session.revoking_since = (!member.revoked.is_empty())
+                            .then(|| session.revoking_since.unwrap_or_else(Instant::now));
+                        session.timeout.unwrap_or(timeout)
                     };
-                    session.revoking_since =
-                        is_behind.then(|| session.revoking_since.unwrap_or_else(Instant::now));
                     let allowed = Duration::from_millis(member.rebalance_timeout_ms.max(0) as u64);
                     if session.heard_at.elapsed() > timeout
                         || session.revoking_since.is_some_and(|since| since.elapsed() > allowed)

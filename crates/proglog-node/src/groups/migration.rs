@@ -1,5 +1,6 @@
 //! Serves the requests of the classic protocol in groups whose partitions the server assigns, and writes their conversions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::group::{Assigned, ClassicSnapshot, Joined, Joining, Todo};
@@ -59,7 +60,7 @@ impl Coordinator {
                 group.join_classic(joining, new_id, must_return, topics)
             })
             .await?;
-        self.renew_session(id, &joined.member_id, true)?;
+        self.renew_session(id, &joined.member_id, false)?;
         Ok(joined)
     }
 
@@ -100,7 +101,7 @@ impl Coordinator {
     ) -> Result<T, GroupFault> {
         self.meta.coordinating_term().ok_or(GroupFault::Elsewhere)?;
         if matches!(answer, Ok(_) | Err(GroupFault::Rebalancing)) {
-            self.renew_session(id, caller.member_id, false)?;
+            self.renew_session(id, caller.member_id, answer.is_err())?;
         }
         answer
     }
@@ -146,15 +147,24 @@ impl Coordinator {
                     );
                 }
                 self.follow_conversion(&id);
-                continue;
+            } else if self.meta.read(|state| has_other_topics(state, &id)) {
+                let follow = self.change_in_turn(&id, None, |group, topics| {
+                    group.follow_topics(topics);
+                    Ok(())
+                });
+                let _tried_again_soon = follow.await;
             }
-            let follow = self.change_in_turn(&id, None, |group, topics| {
-                group.follow_topics(topics);
-                Ok(())
-            });
-            let _tried_again_soon = follow.await;
         }
     }
+}
+
+/// Whether topics of a group's members have come, grown or gone since its epoch began.
+fn has_other_topics(state: &MetaState, id: &str) -> bool {
+    assigned(state, id).is_some_and(|group| {
+        let names = group.members.values().flat_map(|member| member.subscription.names());
+        let topics = names.filter_map(|name| state.topic(name)).map(|topic| (topic.id, topic.partitions));
+        group.partitions != topics.collect::<BTreeMap<_, _>>()
+    })
 }
 
 /// The generation has no leader, so it begins with a rebalance that elects one, whichever node coordinates it then.

@@ -7,9 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::group::{ClassicSnapshot, Joined, Joining, millis};
 use super::reconciling::{Heartbeat, JOINS, Topics};
-use super::subscriptions::{TopicPartitions, decode_plain_assignment, decode_subscription};
+use super::subscriptions::{
+    TopicPartitions, decode_assignment, decode_plain_assignment, decode_subscription,
+};
 use super::{CONSUMER, Caller, GroupFault};
 use crate::meta::{AssignedGroup, AssignedMember, ClassicMember, Place, Subscription};
+
+/// The user data in their assignments only helps the next leader to move few partitions. librdkafka and Sarama send some.
+const STICKY_ASSIGNORS: [&str; 2] = ["sticky", "cooperative-sticky"];
 
 /// The partitions that exist.
 fn places(listed: TopicPartitions, topics: &Topics) -> BTreeSet<Place> {
@@ -45,13 +50,16 @@ impl AssignedGroup {
     pub(super) fn upgrade(&mut self, classic: ClassicSnapshot, topics: &Topics) -> Result<(), GroupFault> {
         assert!(self.members.is_empty(), "a group has members of one kind before its upgrade");
         let (epoch, mut assigned) = (classic.generation, BTreeSet::new());
+        let is_sticky = STICKY_ASSIGNORS.contains(&classic.protocol.as_str());
         let since = |places: BTreeSet<Place>| places.into_iter().map(|place| (place, epoch)).collect();
         for (joining, assignment) in classic.members {
             let (beat, member) = translate(&joining, &classic.protocol, topics)
                 .ok_or(GroupFault::NotUpgradable("a member is no consumer"))?;
-            let granted = decode_plain_assignment(&assignment).ok_or(GroupFault::NotUpgradable(
-                "its assignor sends data of its own, which would be lost",
-            ))?;
+            let granted = decode_plain_assignment(&assignment)
+                .or_else(|| decode_assignment(&assignment).ok().filter(|_| is_sticky))
+                .ok_or(GroupFault::NotUpgradable(
+                    "its assignor sends data of its own, which would be lost",
+                ))?;
             let granted = places(granted, topics);
             let member = AssignedMember {
                 instance_id: beat.instance_id,
@@ -76,7 +84,8 @@ impl AssignedGroup {
         self.members
             .values_mut()
             .for_each(|member| member.revoked.retain(|place, _| !assigned.contains(place)));
-        (self.epoch, self.partitions) = (self.epoch.max(epoch), BTreeMap::new());
+        // A group in its first rebalance has generation 0, which as an epoch would mean a join.
+        (self.epoch, self.partitions) = (self.epoch.max(epoch).max(1), BTreeMap::new());
         Ok(())
     }
 

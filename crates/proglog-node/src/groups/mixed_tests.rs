@@ -232,6 +232,16 @@ fn an_upgrade_is_refused_after_another_generation_was_saved() {
 }
 
 #[test]
+fn the_user_data_of_a_sticky_assignor_does_not_prevent_an_upgrade() {
+    let (mut snapshot, mut group) =
+        (classic_group(&mut Choices::new(0), Kind::Eager).1, AssignedGroup::default());
+    snapshot.protocol = "cooperative-sticky".to_string();
+    snapshot.members[0].1 = encoded(false, &[(0, 3)].into(), b"the previous assignment");
+    group.upgrade(snapshot, &topics()).unwrap();
+    assert_eq!(group.members["first 0"].granted, [((0, 3), 3)].into());
+}
+
+#[test]
 fn a_group_that_the_server_cannot_assign_is_not_upgraded() {
     let snapshot = || classic_group(&mut Choices::new(0), Kind::Eager).1;
     let (mut of_connect, mut with_data) = (snapshot(), snapshot());

@@ -49,9 +49,9 @@ use group::{Group, Todo};
 pub use assignors::ASSIGNORS;
 pub use group::{Assigned, Joined, Joining};
 pub use heartbeats::Heard;
-pub use pattern::whole_pattern;
+pub use pattern::Matcher;
 pub use reconciling::{Heartbeat, JOINS, LEAVES, PAUSES};
-pub use share::{ShareHeard, ShareHeartbeat, share_assignment, share_subscriptions};
+pub use share::{SHARE_ID_BYTES_MAX, ShareHeard, ShareHeartbeat, share_assignment, share_subscriptions};
 pub use subscriptions::subscribed_topics;
 pub(crate) use subscriptions::{may_subscribe_to, partitions_read};
 pub use view::{SHARE, SHARE_ASSIGNOR, by_topic, group_type, share_state};
@@ -118,8 +118,12 @@ pub enum GroupFault {
     ShareLevel,
     #[error("the group is a share group, not a consumer group")]
     IsShareGroup,
-    #[error("the group does not exist, or is a consumer group")]
+    #[error("the group is a consumer group, not a share group")]
+    IsConsumerGroup,
+    #[error("there is no such share group")]
     NoShareGroup,
+    #[error("the id of a share group has at most {SHARE_ID_BYTES_MAX} bytes")]
+    LongShareId,
 }
 
 impl From<MetaError> for GroupFault {
@@ -134,6 +138,7 @@ pub struct Coordinator {
     runtime: Arc<dyn Runtime>,
     in_use: Mutex<InUse>,
     heartbeats: heartbeats::Heartbeats,
+    matcher: Matcher,
     share_sessions: Mutex<share::ShareSessions>,
     /// Something is due earlier than the timer knows.
     is_sooner: Notify,
@@ -162,6 +167,7 @@ impl Coordinator {
             runtime,
             in_use: Mutex::default(),
             heartbeats: Default::default(),
+            matcher: Matcher::default(),
             share_sessions: Mutex::default(),
             is_sooner: Notify::new(),
             is_saved: Notify::new(),
@@ -186,6 +192,11 @@ impl Coordinator {
             *in_use = InUse { term, groups, bytes: 0, wakes_at: now };
         }
         if term == 0 { Err(GroupFault::Elsewhere) } else { Ok(in_use) }
+    }
+
+    /// What runs the patterns of clients on this node.
+    pub fn matcher(&self) -> &Matcher {
+        &self.matcher
     }
 
     /// Makes sure that this node coordinates groups now, and knows all that they have committed.
@@ -282,7 +293,7 @@ impl Coordinator {
         }
         let (answer, joined) = oneshot::channel();
         let todo = self.with(id, |group, now| {
-            (group.join(now, joining, new_id.clone(), must_return, answer), Todo::Nothing)
+            (group.join(now, joining.clone(), new_id.clone(), must_return, answer), Todo::Nothing)
         })?;
         // A restarted static member gets its new id only once that is durable, or the next coordinator would fence it.
         if let Todo::Save(generation) = todo {
@@ -297,7 +308,17 @@ impl Coordinator {
                 .map_err(|_| GroupFault::Unavailable)?;
         }
         drop(turn);
-        joined.await.unwrap_or(Err(GroupFault::Elsewhere))
+        let joined = joined.await.unwrap_or(Err(GroupFault::Elsewhere));
+        if joined != Err(GroupFault::Rebalancing) {
+            return joined;
+        }
+        // If an upgrade has ended the wait, the join goes on. librdkafka would hand the error to the application.
+        let _turn = self.heartbeats.turn(id).await;
+        if !self.is_assigned(id) {
+            return joined;
+        }
+        let member_id = if joining.member_id.is_empty() { new_id.clone() } else { joining.member_id.clone() };
+        self.join_assigned(id, Joining { member_id, ..joining }, new_id, false).await
     }
 
     /// Takes the partitions from the leader, and returns those of the member.

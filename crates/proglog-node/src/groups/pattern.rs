@@ -1,11 +1,16 @@
-//! Compiles patterns in the syntax of RE2/J, which Kafka uses, by translating them for the `regex` crate.
+//! Matches names with patterns in the syntax of RE2/J, which Kafka uses, by translating them for the `regex` crate.
 //!
 //! Every atom is written with its flags, and every literal by its code point, so no difference between the syntaxes shows through.
 //! Only whole names are matched, so captures and lazy repetitions do not matter.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
+use proglog_wire::threads::blocking;
 use regex::bytes::{Regex, RegexBuilder};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::GroupFault;
 
@@ -13,6 +18,9 @@ use super::GroupFault;
 const PATTERN_BYTES_MAX: usize = 4 << 10;
 const COMPILED_BYTES_MAX: usize = 4 << 20;
 const REPEATS_MAX: u32 = 1000;
+/// To ignore the case in a class, the compiler visits each of its code points.
+const FOLDED_MAX: u32 = 32 * char::MAX as u32;
+const MATCHING_TIME_MAX: Duration = Duration::from_secs(5);
 /// A class without members.
 const NOTHING: &str = r"[^\x00-\x{10ffff}]";
 const POSIX_CLASSES: [&str; 14] = [
@@ -22,24 +30,59 @@ const POSIX_CLASSES: [&str; 14] = [
 
 type Parsed<T> = Result<T, &'static str>;
 
-/// A pattern that whole names must match.
-pub fn whole_pattern(pattern: &str) -> Result<Regex, GroupFault> {
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(GroupFault::Pattern(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
+/// Runs one pattern at a time, and not on the threads that serve requests: a client chooses what it costs.
+#[derive(Default)]
+pub struct Matcher {
+    turn: Arc<Mutex<()>>,
+}
+
+impl Matcher {
+    /// The names that a pattern matches as a whole.
+    pub async fn filter(&self, pattern: &str, names: Vec<String>) -> Result<BTreeSet<String>, GroupFault> {
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(GroupFault::Pattern(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
+        }
+        let (pattern, turn) = (pattern.to_string(), Arc::clone(&self.turn).lock_owned().await);
+        blocking(move || {
+            // The work goes on if the caller is gone.
+            let _turn = turn;
+            filter(&pattern, names, MATCHING_TIME_MAX).map_err(|reason| {
+                GroupFault::Pattern(format!("the pattern {pattern:.200} is invalid: {reason}"))
+            })
+        })
+        .await
     }
+}
+
+fn filter(pattern: &str, names: Vec<String>, time: Duration) -> Parsed<BTreeSet<String>> {
+    let deadline = Instant::now() + time;
+    let compiled = compile(pattern, names.iter().all(|name| name.is_ascii()))?;
+    let mut matching = BTreeSet::new();
+    for name in names {
+        if Instant::now() >= deadline {
+            return Err("it takes too long");
+        }
+        if compiled.is_match(name.as_bytes()) {
+            matching.insert(name);
+        }
+    }
+    Ok(matching)
+}
+
+/// For ASCII, classes like `\pL` are a thousand times smaller, so they can be repeated as often as in RE2/J.
+fn compile(pattern: &str, for_ascii: bool) -> Parsed<Regex> {
     let build = |pattern: &str, unicode| {
         RegexBuilder::new(pattern).unicode(unicode).size_limit(COMPILED_BYTES_MAX).build()
     };
     let whole = |pattern: &str, unicode| build(&format!("^(?:{pattern})$"), unicode);
-    let compiled = match translate(pattern) {
-        Ok(translated) => whole(&translated, true).map_err(|error| match error {
+    let compiled = translate(pattern, for_ascii).and_then(|translated| {
+        whole(&translated, true).map_err(|error| match error {
             regex::Error::CompiledTooBig(_) => "it is too large",
             _ => "it names an unknown class, or is nested too deeply",
-        }),
-        // Earlier releases took the syntax of the `regex` crate. It is built alone first, since it could close the group around it.
-        Err(reason) => build(pattern, false).and_then(|_| whole(pattern, false)).map_err(|_| reason),
-    };
-    compiled.map_err(|reason| GroupFault::Pattern(format!("the pattern {pattern:.200} is invalid: {reason}")))
+        })
+    });
+    // Earlier releases took the syntax of the `regex` crate. It is built alone first, since it could close the group around it.
+    compiled.or_else(|reason| build(pattern, false).and_then(|_| whole(pattern, false)).map_err(|_| reason))
 }
 
 #[derive(Clone, Copy, Default)]
@@ -67,10 +110,13 @@ struct Translator<'a> {
     outer: Vec<Flags>,
     names: BTreeSet<&'a str>,
     previous: Previous,
+    for_ascii: bool,
+    /// The code points whose case is ignored, at most.
+    folded: u32,
 }
 
-fn translate(pattern: &str) -> Parsed<String> {
-    let mut translator = Translator { rest: pattern, ..Translator::default() };
+fn translate(pattern: &str, for_ascii: bool) -> Parsed<String> {
+    let mut translator = Translator { rest: pattern, for_ascii, ..Translator::default() };
     while !translator.rest.is_empty() {
         translator.step()?;
     }
@@ -115,6 +161,19 @@ impl<'a> Translator<'a> {
         self.push(&format!("(?{}:{atom})", if self.flags.ignores_case { "i" } else { "" }), Previous::Atom);
     }
 
+    fn class_atom(&mut self, class: &str) {
+        let limit = if self.for_ascii { r"&&\x00-\x7f" } else { "" };
+        self.atom(&format!("[{class}{limit}]"));
+    }
+
+    /// Notes so many code points of a class.
+    fn count_folded(&mut self, code_points: u32) -> Parsed<()> {
+        if self.flags.ignores_case {
+            self.folded += code_points;
+        }
+        if self.folded > FOLDED_MAX { Err("it ignores the case in too many large classes") } else { Ok(()) }
+    }
+
     /// For syntax that matches nothing itself. A repetition after it applies to the atom before it.
     fn separate(&mut self) {
         if self.previous == Previous::Repetition {
@@ -127,7 +186,6 @@ impl<'a> Translator<'a> {
         let fixed = [
             ("^", if is_multiline { "(?m:^)" } else { r"\A" }),
             ("$", if is_multiline { "(?m:$)" } else { r"\z" }),
-            (".", if dot_matches_newline { "(?s:.)" } else { "." }),
             (r"\A", r"\A"),
             (r"\z", r"\z"),
             (r"\b", r"(?-u:\b)"),
@@ -142,6 +200,8 @@ impl<'a> Translator<'a> {
             let _is_lazy = self.skip("?");
             let most = most.map_or(String::new(), |most| most.to_string());
             self.push(&format!("{{{least},{most}}}"), Previous::Repetition);
+        } else if self.skip(".") {
+            self.class_atom(&negated_if(true, if dot_matches_newline { NOTHING } else { r"\n" }));
         } else if self.skip("(") {
             self.open_group()?;
         } else if self.skip(")") {
@@ -155,9 +215,9 @@ impl<'a> Translator<'a> {
             quoted.chars().for_each(|letter| self.atom(&range(letter.into(), letter.into())));
         } else if self.skip("[") {
             let class = self.class()?;
-            self.atom(&class);
+            self.class_atom(&class);
         } else if let Some(class) = self.escaped_class()? {
-            self.atom(&class);
+            self.class_atom(&class);
         } else {
             let code_point = self.code_point()?;
             self.atom(&range(code_point, code_point));
@@ -247,6 +307,7 @@ impl<'a> Translator<'a> {
                 if last < first {
                     return Err("a range is out of order");
                 }
+                self.count_folded(last - first)?;
                 members += &range(first, last);
             }
         }
@@ -269,6 +330,7 @@ impl<'a> Translator<'a> {
         let name =
             if self.skip("{") { self.until("}").map(str::to_string) } else { self.pop().map(String::from) };
         let name = name.unwrap_or_default();
+        self.count_folded(char::MAX.into())?;
         let (negates, name) =
             name.strip_prefix('^').map_or((negates, name.as_str()), |name| (!negates, name));
         match name {
@@ -342,18 +404,31 @@ mod tests {
         [r"\s", " ", "\x0b"],
         [r"a\b.\Bé", "a-é", "abé"],
         [r"(?ms)a$.^b", "a\nb", "a-b"],
+        [r"(?i)\x{212a}[\x{17f}]\W", "kS-", "kSk"],
+        [r"[\pL\pN._-]{1,249}", "shop.orders-1", "a b"],
+        [r"(.{1,249}\.){1,20}x", "a.b.x", "a\n.x"],
     ];
+
+    fn found(pattern: &str, names: &[&str]) -> Parsed<BTreeSet<String>> {
+        filter(pattern, names.iter().map(|name| name.to_string()).collect(), Duration::from_secs(3600))
+    }
 
     #[test]
     fn patterns_mean_what_they_do_in_re2j() {
         for [pattern, matching, other] in SAMPLES {
-            assert!(translate(pattern).is_ok(), "{pattern}");
-            let compiled = whole_pattern(pattern).unwrap();
-            assert!(
-                compiled.is_match(matching.as_bytes()) && !compiled.is_match(other.as_bytes()),
-                "{pattern}"
-            );
+            assert!(translate(pattern, false).is_ok(), "{pattern}");
+            assert_eq!(found(pattern, &[matching, other]), Ok([matching.to_string()].into()), "{pattern}");
         }
+    }
+
+    #[test]
+    fn the_cost_of_a_pattern_is_bounded() {
+        let refusal = |pattern: &str| found(pattern, &["a"]).unwrap_err();
+        assert_eq!(refusal("((a{1000}){1000}){1000}"), "it is too large");
+        for class in [r"\pL", r"[\0-\x{10ffff}]"] {
+            assert!(refusal(&format!("(?i){}", class.repeat(100))).contains("too many large classes"));
+        }
+        assert_eq!(filter("a", vec!["a".to_string()], Duration::ZERO), Err("it takes too long"));
     }
 
     #[test]
@@ -372,27 +447,31 @@ mod tests {
             r"\p{Nope}",
             r"\x{110000}",
         ] {
-            assert!(matches!(whole_pattern(pattern), Err(GroupFault::Pattern(_))), "{pattern}");
+            assert!(compile(pattern, true).is_err(), "{pattern}");
         }
-        assert!(translate("(?x) a b").is_err() && whole_pattern("(?x) a b").unwrap().is_match(b"ab"));
+        assert!(translate("(?x) a b", true).is_err() && compile("(?x) a b", true).unwrap().is_match(b"ab"));
     }
 
     #[test]
     fn fuzz_patterns() {
         let seeds: Vec<_> = SAMPLES.iter().map(|[pattern, ..]| *pattern).collect();
-        lsfs_proof::fuzz_target(&seeds, |input| {
-            let pattern = String::from_utf8_lossy(input);
-            if let Ok(translated) = translate(&pattern) {
-                // With a limit of 0, it is only parsed.
-                let parsed = RegexBuilder::new(&translated).size_limit(0).nest_limit(u32::MAX).build();
-                assert!(
-                    !matches!(parsed, Err(regex::Error::Syntax(_))) || translated.contains(r"\p"),
-                    "{pattern}"
-                );
-            }
-            if pattern.len() < 100 && !pattern.contains(r"\E") {
-                assert!(whole_pattern(&format!(r"\Q{pattern}\E")).unwrap().is_match(pattern.as_bytes()));
-            }
-        });
+        lsfs_proof::fuzz_with_rounds(
+            &seeds,
+            lsfs_proof::budget("PROGLOG_FUZZ_ROUNDS", 1000, 20_000),
+            |input| {
+                let pattern = String::from_utf8_lossy(input);
+                if let Ok(translated) = translate(&pattern, input.len().is_multiple_of(2)) {
+                    // With a limit of 0, it is only parsed.
+                    let parsed = RegexBuilder::new(&translated).size_limit(0).nest_limit(u32::MAX).build();
+                    assert!(
+                        !matches!(parsed, Err(regex::Error::Syntax(_))) || translated.contains(r"\p"),
+                        "{pattern}"
+                    );
+                }
+                if pattern.len() < 100 && !pattern.contains(r"\E") {
+                    assert!(compile(&format!(r"\Q{pattern}\E"), false).unwrap().is_match(pattern.as_bytes()));
+                }
+            },
+        );
     }
 }

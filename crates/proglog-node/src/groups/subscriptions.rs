@@ -46,7 +46,7 @@ pub(super) fn decode_subscription(metadata: &Bytes) -> Result<ClassicSubscriptio
 }
 
 /// Decodes the assignment of a classic consumer into topics and their partitions.
-fn decode_assignment(assignment: &[u8]) -> Result<TopicPartitions, Fault> {
+pub(super) fn decode_assignment(assignment: &[u8]) -> Result<TopicPartitions, Fault> {
     let fields = &mut Reader::new(Bytes::copy_from_slice(assignment), 0, false);
     let _version = i16::read(fields)?;
     read_partitions(fields)
@@ -130,12 +130,14 @@ pub(crate) fn partitions_read(
         }
     }
     for topic in topics.iter().filter_map(|name| state.topic(name)) {
-        partitions.extend((0..topic.partitions).map(|number| (topic.id, number)));
+        committed.remove(&topic.id);
+        if !is_share {
+            partitions.extend((0..topic.partitions).map(|number| (topic.id, number)));
+        }
     }
     let is_read = |id: u32| partitions.range((id, 0)..=(id, u32::MAX)).next().is_some();
     committed.retain(|id| has_members && is_known && !is_read(*id));
-    let mut offsets: BTreeMap<_, _> =
-        partitions.into_iter().filter(|_| !is_share).map(|place| (place, None)).collect();
+    let mut offsets: BTreeMap<_, _> = partitions.into_iter().map(|place| (place, None)).collect();
     offsets.extend(group.offsets.iter().map(|(place, committed)| (*place, Some(committed.offset))));
     ReadPartitions { offsets, unsubscribed: committed, omitted }
 }

@@ -6,12 +6,11 @@ use std::time::Duration;
 use lsfs_raft::{FieldReader, FieldWriter, StateFault};
 
 use super::answer::Refused;
-use super::audit::AUDIT_TOPIC;
 use super::iso_duration::parse_duration;
 use super::setting::Values::{Int, OneOf, Text, Truth};
 use super::setting::{Setting, SettingFault, Values};
 use super::stored::{Stored, stored};
-use super::topics::is_topic_name;
+use super::topic::{AUDIT_TOPIC, is_topic_name};
 use crate::nearest::nearest;
 
 const CONSUMER_HEARTBEAT_MS: &str = "consumer.heartbeat.interval.ms";
@@ -178,7 +177,11 @@ impl GroupSettings {
     }
 
     pub fn consumer_session_timeout(&self, node_session: Duration) -> Duration {
-        if self.is_set(CONSUMER_SESSION_MS) { self.millis(CONSUMER_SESSION_MS) } else { node_session }
+        self.explicit_consumer_session_timeout().unwrap_or(node_session)
+    }
+
+    pub(crate) fn explicit_consumer_session_timeout(&self) -> Option<Duration> {
+        self.is_set(CONSUMER_SESSION_MS).then(|| self.millis(CONSUMER_SESSION_MS))
     }
 
     pub fn consumer_heartbeat_interval(&self, node_session: Duration) -> Duration {

@@ -12,7 +12,7 @@ use proglog_kafka::protocol::transactions::{
     WritableTxnMarker, WritableTxnMarkerResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use proglog_node::access::{Action, Resource};
-use proglog_node::groups::{by_topic, whole_pattern};
+use proglog_node::groups::by_topic;
 use proglog_node::meta::{Phase, Transaction};
 use proglog_partition::partition::Partition;
 
@@ -132,7 +132,7 @@ pub(super) async fn describe(
 pub(super) async fn list(context: &Context, request: ListTransactionsRequest) -> ListTransactionsResponse {
     let unknown_state_filters =
         request.state_filters.iter().filter(|state| !STATES.contains(&state.as_str())).cloned().collect();
-    match listed(context, request) {
+    match listed(context, request).await {
         Ok(transaction_states) => {
             ListTransactionsResponse { unknown_state_filters, transaction_states, ..Default::default() }
         }
@@ -140,12 +140,11 @@ pub(super) async fn list(context: &Context, request: ListTransactionsRequest) ->
     }
 }
 
-fn listed(context: &Context, request: ListTransactionsRequest) -> Result<Vec<ListedTransaction>, ErrorCode> {
-    let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
-    let pattern = pattern.map(whole_pattern).transpose().map_err(|fault| fault.code())?;
-    if !context.answers_lists()? {
-        return Ok(Vec::new());
-    }
+async fn listed(
+    context: &Context,
+    request: ListTransactionsRequest,
+) -> Result<Vec<ListedTransaction>, ErrorCode> {
+    let answers = context.answers_lists()?;
     let (states, producers) =
         (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
     let now_ms = context.node.now_ms();
@@ -155,7 +154,7 @@ fn listed(context: &Context, request: ListTransactionsRequest) -> Result<Vec<Lis
             && (request.duration_filter < 0 || now_ms - begun_ms(one) > request.duration_filter)
     };
     let mut listed: Vec<_> = context.node.meta().read(|state| {
-        let wanted = state.transactions().all().filter(|(_, one)| is_wanted(one));
+        let wanted = state.transactions().all().take_while(|_| answers).filter(|(_, one)| is_wanted(one));
         wanted
             .map(|(id, one)| ListedTransaction {
                 transactional_id: id.clone(),
@@ -164,10 +163,13 @@ fn listed(context: &Context, request: ListTransactionsRequest) -> Result<Vec<Lis
             })
             .collect()
     });
-    listed.retain(|ListedTransaction { transactional_id: id, .. }| {
-        pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_bytes()))
-            && context.sees(Resource::transactional_id(id))
-    });
+    listed.retain(|one| context.sees(Resource::transactional_id(&one.transactional_id)));
+    if let Some(pattern) = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()) {
+        let ids = listed.iter().map(|one| one.transactional_id.clone()).collect();
+        let matching =
+            context.node.groups().matcher().filter(&pattern, ids).await.map_err(|fault| fault.code())?;
+        listed.retain(|one| matching.contains(&one.transactional_id));
+    }
     Ok(listed)
 }
 

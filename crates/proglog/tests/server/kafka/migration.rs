@@ -28,14 +28,16 @@ fn assignment(partitions: &[i32]) -> Bytes {
 struct Classic {
     id: String,
     generation: i32,
+    instance_id: Option<&'static str>,
+    rebalance_timeout_ms: Option<i32>,
 }
 
 impl Classic {
     async fn join(&mut self, at: &str, owned: &[i32]) -> JoinGroupResponse {
         let metadata = [&b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff"[..], &listed(owned)].concat();
         let protocols = one!(join_group_request::JoinGroupRequestProtocol, name: name("sticky"), metadata: metadata.into());
-        let request = with!(JoinGroupRequest, group_id: name("members"), member_id: name(&self.id), group_instance_id: Some(name("old")),
-            session_timeout_ms: 600_000, rebalance_timeout_ms: 600_000, protocol_type: name("consumer"), protocols: protocols);
+        let request = with!(JoinGroupRequest, group_id: name("members"), member_id: name(&self.id), group_instance_id: Some(name(self.instance_id.unwrap_or("old"))),
+            session_timeout_ms: 600_000, rebalance_timeout_ms: self.rebalance_timeout_ms.unwrap_or(600_000), protocol_type: name("consumer"), protocols: protocols);
         let joined = call(at, 7, request).await;
         if joined.error_code == 0 {
             (self.id, self.generation) = (joined.member_id.to_string(), joined.generation_id);
@@ -165,6 +167,23 @@ async fn a_static_member_keeps_its_partitions_when_it_returns_with_the_other_pro
     running.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_that_waits_during_the_upgrade_succeeds() {
+    let ((_dir, running, at), mut old) = (start().await, Classic::default());
+    create(&at, "t", "").await;
+    old.join(&at, &[]).await;
+    old.sync(&at).await;
+    let mut second = Classic { instance_id: Some("second"), ..Classic::default() };
+    let (joined, _) = tokio::join!(second.join(&at, &[]), async {
+        until("the rebalance begins", async || old.heartbeat(&at).await == "RebalanceInProgress").await;
+        granted(&at).await
+    });
+    assert_eq!(said(joined.error_code), "ok");
+    assert_eq!(second.sync(&at).await.as_ref(), b"\0\0\0\0\0\0\xff\xff\xff\xff", "the first still has all");
+    assert_eq!(running.node.meta().read(|state| state.members_of("members")), 3);
+    running.stop().await;
+}
+
 async fn set(at: &str, setting: &str, value: &str) -> String {
     use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
     let configs = one!(AlterableConfig, name: name(setting), value: Some(name(value)));
@@ -206,6 +225,40 @@ async fn settings_precede_their_group_and_take_effect_after_a_restart() {
     )
     .await;
     assert!(status == 400 && refusal.to_string().contains("colour"), "{refusal}");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timeout_counts_only_once_the_member_has_been_told() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    let has = |id: &str| {
+        running.node.meta().read(|state| state.assigned_groups()["members"].members.contains_key(id))
+    };
+    set(&at, SESSION, "600000").await;
+    granted(&at).await;
+    set(&at, SESSION, "1800").await;
+    let mut old = Classic { rebalance_timeout_ms: Some(1), ..Classic::default() };
+    old.join(&at, &[]).await;
+    assert_eq!(said(call(&at, 1, joining("silent", 600_000)).await.error_code), "ok");
+    until("the short session ends", async || !has("silent")).await;
+    assert_eq!(old.heartbeat(&at).await, "RebalanceInProgress");
+    until("the member that does not join again is removed", async || !has(&old.id)).await;
+    assert!(has("new"));
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_classic_member_of_a_mixed_group_gets_a_topic_that_is_created_later() {
+    let ((_dir, running, at), mut old) = (start().await, Classic::default());
+    set(&at, SESSION, "600000").await;
+    call(&at, 1, joining("idle", 600_000).with_subscribed_topic_names(Some(Vec::new()))).await;
+    old.join(&at, &[]).await;
+    assert_eq!(old.heartbeat(&at).await, "ok");
+    create(&at, "t", "").await;
+    until("it is called", async || old.heartbeat(&at).await == "RebalanceInProgress").await;
+    old.join(&at, &[]).await;
+    assert_eq!(old.sync(&at).await, assignment(&[0, 1]));
     running.stop().await;
 }
 
