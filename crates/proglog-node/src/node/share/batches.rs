@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proglog_partition::partition::{Isolation, Partition};
-use proglog_wire::batch::each_verified;
+use proglog_partition::partition::{Isolation, Partition, look_into};
+use proglog_wire::batch::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, each_verified};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::ShareError;
@@ -16,8 +16,10 @@ pub(super) const CACHE_BYTES: usize = 64 << 20;
 /// What is read at once, and how many such reads one share partition keeps.
 const READ_BYTES: usize = 1 << 20;
 const READS_MAX: usize = 4;
+/// The rest of a read is dropped.
+const SEGMENTS_MAX: usize = 20_000;
 
-/// A batch, or offsets that have no records for workers.
+/// Offsets of one batch that all have a record, or offsets that have none for workers.
 pub(super) struct Segment {
     pub(super) offsets: Range<i64>,
     pub(super) batch: Option<Bytes>,
@@ -84,16 +86,13 @@ impl Batches {
         isolation: Isolation,
     ) -> Result<Read, ShareError> {
         let batches = partition.fetch_from_leader(offset, READ_BYTES, true, isolation).await?.batches;
-        let (mut segments, mut next) = (Vec::new(), offset);
-        for (header, batch) in each_verified(&batches) {
-            if next < header.base_offset {
-                segments.push(Segment { offsets: next..header.base_offset, batch: None });
-            }
-            next = header.next_offset();
-            let batch = (!header.control && header.record_count > 0).then(|| batches.slice_ref(batch));
-            segments.push(Segment { offsets: header.base_offset..next, batch });
-        }
-        if next <= offset {
+        let has_gaps = each_verified(&batches).any(|(header, _)| has_gaps(&header));
+        let split = {
+            let batches = batches.clone();
+            move || split(&batches, offset)
+        };
+        let segments = if has_gaps { look_into(split).await } else { split() };
+        if segments.is_empty() {
             return Err(ShareError::NotLeader);
         }
         let bytes = batches.len() + size_of_val(&segments[..]);
@@ -105,5 +104,54 @@ impl Batches {
     /// Keeps only what has memory, and offsets from `start` on.
     pub(super) fn forget_before(&mut self, start: i64) {
         self.reads.retain(|read| read.memory.is_some() && read.offsets().end > start);
+    }
+}
+
+/// Whether compaction has removed some of the records of a batch.
+fn has_gaps(header: &BatchHeader) -> bool {
+    (1..header.next_offset() - header.base_offset).contains(&(header.record_count as i64))
+}
+
+/// The segments from `offset` on. Offsets without a record get no lock, or they would end as dead letters when a worker dies.
+fn split(batches: &Bytes, offset: i64) -> Vec<Segment> {
+    let (mut segments, mut buffer) = (Vec::new(), Vec::new());
+    for (header, bytes) in each_verified(batches) {
+        let mut add = |offsets, has_records: bool| {
+            extend(&mut segments, offset, offsets, has_records.then(|| batches.slice_ref(bytes)));
+        };
+        let gapped = has_gaps(&header).then(|| Batch::decode(bytes, usize::MAX).ok()).flatten();
+        let mut rest = header.base_offset..header.next_offset();
+        let mut has_records = !header.control && header.record_count > 0;
+        if let Some(Ok(mut records)) =
+            gapped.as_ref().map(|it| it.records(DECOMPRESSED_BYTES_MAX, &mut buffer))
+        {
+            // What cannot be read is left to the worker.
+            has_records = !records.all(|record| {
+                let at = record.map(|record| header.offset_of(&record));
+                at.map(|at| {
+                    add(at..at + 1, true);
+                    rest.start = at + 1;
+                })
+                .is_ok()
+            });
+        }
+        add(rest, has_records);
+    }
+    segments
+}
+
+/// Adds offsets, and the gap before them. The first segment begins at `first`.
+fn extend(segments: &mut Vec<Segment>, first: i64, offsets: Range<i64>, batch: Option<Bytes>) {
+    let next = segments.last().map_or(first, |last| last.offsets.end);
+    let address = |batch: &Option<Bytes>| batch.as_ref().map(|batch| batch.as_ptr());
+    if offsets.end <= next || segments.len() >= SEGMENTS_MAX {
+        return;
+    }
+    if next < offsets.start {
+        segments.push(Segment { offsets: next..offsets.start, batch: None });
+    }
+    match segments.last_mut() {
+        Some(last) if address(&last.batch) == address(&batch) => last.offsets.end = offsets.end,
+        _ => segments.push(Segment { offsets: offsets.start.max(next)..offsets.end, batch }),
     }
 }

@@ -59,8 +59,7 @@ async fn keep_moving(partition: Arc<SharePartition>, replicas: Arc<Replicas>, ro
             continue;
         };
         failures += 1;
-        let trouble =
-            format!("the dead letters of share group {} wait, and hold it up: {cause}", partition.key.1);
+        let trouble = format!("dead letters wait ({cause}), and hold up share group {}", partition.key.1);
         if failures == QUIET_FAILURES {
             tracing::warn!("{trouble}");
         }

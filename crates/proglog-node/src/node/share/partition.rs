@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use proglog_partition::partition::{Isolation, Partition};
 use proglog_replication::metrics::{Metrics, ShareEvent};
+use proglog_wire::batch::BATCH_HEADER_BYTES;
 use proglog_wire::threads::lock;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::Instant;
@@ -219,9 +220,15 @@ fn acquire(
             None => window.skip(offsets.clone()),
             Some(_) if demand.is_met() => return,
             Some(_) if !offsets.contains(&next) => {}
-            Some(batch) if demand.has_batch && batch.len() > demand.bytes => demand.records = 0,
             Some(batch) => {
-                if window.acquire(offsets.clone(), worker, now, demand, &mut delivery.acquired) {
+                // A batch with gaps has several segments.
+                let header = |batch: &Bytes| batch.slice(..BATCH_HEADER_BYTES);
+                let is_new = delivery.batches.last().map(header) != Some(header(batch));
+                if is_new && demand.has_batch && batch.len() > demand.bytes {
+                    demand.records = 0;
+                } else if window.acquire(offsets.clone(), worker, now, demand, &mut delivery.acquired)
+                    && is_new
+                {
                     (demand.bytes, demand.has_batch) = (demand.bytes.saturating_sub(batch.len()), true);
                     delivery.batches.push(batch.clone());
                 }

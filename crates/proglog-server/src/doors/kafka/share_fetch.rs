@@ -282,7 +282,8 @@ async fn try_fetch(
             .min(RESPONSE_BYTES_MAX)
             .min(context.budget.answer_bytes_max());
         let demand = Demand {
-            records: request.max_records.into(),
+            // As in Kafka, a fetch of no bytes only waits.
+            records: if request.max_bytes > 0 { request.max_records.into() } else { 0 },
             bytes: bytes.min(meter.as_ref().map_or(usize::MAX, Meter::bytes_per_second)),
             is_strict: request.share_acquire_mode == RECORD_LIMIT,
             has_batch: false,
@@ -370,7 +371,7 @@ async fn acquire(
             biased;
             () = context.share_sessions.until_closed() => return (fetched, None),
             () = stopping(&mut stop) => return (fetched, None),
-            turn = session.locks.wait() => turn,
+            turn = session.locks.wait(), if demand.records > 0 => turn,
             () = std::future::ready(()), if !fetched.is_empty() => return (fetched, None),
             () = sleep_until(deadline) => return (fetched, None),
         };

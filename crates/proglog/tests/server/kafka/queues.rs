@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use kafka_protocol::messages::share_fetch_request::{AcknowledgementBatch, FetchPartition, FetchTopic};
 use tokio::net::TcpStream;
 
+use super::records::{batches, fetch, from};
 use super::transactions::Transactional;
 use super::wire::{ask, connect, hear, send};
 use super::*;
@@ -264,14 +265,24 @@ async fn compacted_records_are_finished_without_a_worker() {
     let (_dir, running, at) = start().await;
     create(&at, "t", "cleanup.policy=compact segment.ms=1 min.cleanable.dirty.ratio=0").await;
     configure(&at, &[EARLIEST]).await;
-    for key in ["first", "k", "k", "k", "k"] {
-        produce(&at, "t", batch_of(Compression::None, Producer::NONE, &[(Some(key), 1)])).await;
+    for keys in [&["k", "a", "k", "b", "c", "k"][..], &["k"], &["k"], &["k"], &["k"]] {
+        let records = Vec::from_iter(keys.iter().map(|key| (Some(*key), 1)));
+        produce(&at, "t", batch_of(Compression::None, Producer::NONE, &records)).await;
     }
     until("the compaction", async || batches(&fetch(&at, "t", from(0)).await).len() == 2).await;
     let mut worker = Worker::new(&running, "a").await;
-    assert_eq!(worker.fetch(10).await, [(0..=0, 1), (4..=4, 1)]);
-    assert_eq!([worker.acknowledge(0..=0, ACCEPT).await, worker.acknowledge(4..=4, ACCEPT).await], ["ok"; 2]);
-    assert_eq!(start_offset(&running), Some(5));
+    let no_bytes = worker.next(10, 0).with_max_bytes(0);
+    assert_eq!(acquired(ask(&mut worker.stream, 1, &no_bytes).await.unwrap()).unwrap(), []);
+    let request = worker.next(10, 60_000);
+    let response = ask(&mut worker.stream, 1, &request).await.unwrap();
+    let records = response.responses[0].partitions[0].records.clone().unwrap();
+    assert_eq!(proglog_wire::batch::each_verified(&records).count(), 2);
+    let left = acquired(response).unwrap();
+    assert_eq!(left, [(1..=1, 1), (3..=4, 1), (9..=9, 1)]);
+    for (offsets, _) in left {
+        assert_eq!(worker.acknowledge(offsets, ACCEPT).await, "ok");
+    }
+    assert_eq!(start_offset(&running), Some(10));
     running.stop().await;
 }
 

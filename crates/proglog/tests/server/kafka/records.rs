@@ -23,7 +23,7 @@ pub(super) async fn fetch(at: &str, topic: &str, asked: FetchPartition) -> fetch
 }
 
 /// Each batch with the times of its records.
-fn batches(data: &fetch_response::PartitionData) -> Vec<(BatchHeader, Vec<i64>)> {
+pub(super) fn batches(data: &fetch_response::PartitionData) -> Vec<(BatchHeader, Vec<i64>)> {
     let batches =
         Batches::new(data.records.as_deref().unwrap(), usize::MAX).map(Result::unwrap).map(|batch| {
             let (header, mut buffer) = (*batch.header(), Vec::new());
