@@ -229,3 +229,23 @@ fn a_node_of_level_11_and_its_backup_keep_their_quotas_and_principals() {
     }
     verify(&dir);
 }
+
+/// It is the node of level 11 after an upgrade. Of the six records of `jobs`, the queue `workers` has accepted 0, 1 and 3, released 2,
+/// and rejected 4, whose dead letter waits for its topic.
+#[test]
+fn a_node_of_level_14_and_its_backup_keep_their_queue() {
+    read_and_write_node_and_backup("level-14");
+    let (_scratch, dir) = copy_of("level-14");
+    for name in ["lsfs-data", "backup"] {
+        let up = lsfs!("up", "--data-dir", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
+        let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "golden").in_dir(&dir).spawn());
+        let run = |command: Lsfs| -> Finished {
+            command.in_dir(&dir).with("PROGLOG_SERVER", &address).run().expect(0)
+        };
+        assert_eq!(run(lsfs!("consume", "jobs", "--queue", "workers", "-n", "2")).text(), "2\n5\n");
+        run(lsfs!("topics", "create", "dlq.jobs", "-c", "errors.deadletterqueue.group.enable=true"));
+        wait_until("the dead letter", || run(lsfs!("consume", "dlq.jobs")).text() == "4\n");
+        stop(running);
+    }
+    verify(&dir);
+}
