@@ -13,8 +13,6 @@ use super::nodes::ClusterNode;
 use super::settings::Origin;
 use crate::access::{Caller, Rule};
 
-/// The topic that says who has changed what, and who was denied.
-pub const AUDIT_TOPIC: &str = "_audit";
 /// It keeps its records for 90 days.
 pub(super) const RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
 /// Bytes of all events that wait. Beyond that the oldest go, and their numbers are missing. Only admins and nodes get that far.

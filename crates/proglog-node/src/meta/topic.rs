@@ -2,10 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use super::limits::NAME_BYTES_MAX;
 use super::settings::TopicSettings;
 
 /// The id of a topic, and the number of one of its partitions.
 pub type Place = (u32, u32);
+
+/// The topic that says who has changed what, and who was denied.
+pub const AUDIT_TOPIC: &str = "_audit";
+
+pub fn is_topic_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(is_allowed)
+}
 
 /// A topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

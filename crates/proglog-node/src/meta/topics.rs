@@ -11,12 +11,7 @@ use super::lists::{put_list, put_text, take_list, take_setting};
 use super::partitions::PartitionNotes;
 use super::settings::{Origin, TopicSettings};
 use super::table_settings::ONLY_COPY;
-use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among};
-
-pub fn is_topic_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(is_allowed)
-}
+use super::topic::{HEARTBEAT_MS, Topic, heartbeat_ms_among, is_topic_name};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topics {

@@ -10,11 +10,12 @@ use super::evidence::Evidence;
 use super::report::{Outcome, Report};
 use crate::access::{Policy, Rule};
 use crate::meta::access::{AccessChange, ForgetPassword};
-use crate::meta::audit::{AUDIT_TOPIC, Events};
+use crate::meta::audit::Events;
 use crate::meta::command::MetaCommand;
 use crate::meta::group_change::{GROUP_SETTINGS_EVENT, GroupChange};
 use crate::meta::quotas::{QUOTA_EVENT, QuotaChange};
 use crate::meta::state::MetaState;
+use crate::meta::topic::AUDIT_TOPIC;
 
 /// Without any ACL, everybody may do everything. This one allows nothing.
 const DENY_BY_DEFAULT: &str = "p, acls-were-lost, cluster, admin, deny";

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use super::entry::Entry;
 use super::evidence::{Evidence, TopicFolder};
 use super::report::{Outcome, Report};
-use crate::meta::audit::{AUDIT_TOPIC, RETENTION_MS as AUDIT_RETENTION_MS};
+use crate::meta::audit::RETENTION_MS as AUDIT_RETENTION_MS;
 use crate::meta::catalog::{RETENTION_BYTES, RETENTION_MS};
 use crate::meta::command::MetaCommand;
 use crate::meta::limits::{EAGER_MAX, PLACEMENT_LEVEL, SKIPPED};
 use crate::meta::partitions::{OFFSETS_TOPIC, PartitionChange};
 use crate::meta::state::MetaState;
+use crate::meta::topic::AUDIT_TOPIC;
 
 pub(super) struct TopicReplay<'a> {
     evidence: &'a Evidence<'a>,
