@@ -85,7 +85,8 @@ Examples:
 Examples:
   proglog group settings report
   proglog group settings report -c consumer.session.timeout.ms=60s
-  proglog group settings workers -c share.auto.offset.reset=earliest --unset share.delivery.count.limit")]
+  proglog group settings workers -c share.auto.offset.reset=earliest
+  proglog group settings workers --unset share.delivery.count.limit")]
     Settings(settings::SettingsArgs),
     /// Delete a group that has no members, with its offsets
     #[command(
