@@ -68,6 +68,15 @@ def limits_of_share_fetches(s):
     a.takes("exactly three released ones", MaxRecords=3, ShareAcquireMode=1)
 
 
+@scenario("ShareFetch")
+def share_fetches_of_nothing(s):
+    a = joined(s, s.filled(batch(2), batch(2)))
+    a.takes(None, MaxRecords=2)
+    a.looks("no bytes, with an acceptance", (0, 1, ACCEPT), MaxBytes=0)
+    a.looks("no records", MaxRecords=0)
+    a.takes("nothing was acquired")
+
+
 @scenario()
 def too_many_locks(s):
     topic = s.filled(*[batch(50)] * 4)
