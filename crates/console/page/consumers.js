@@ -64,9 +64,9 @@ function group(name, query) {
     : table(['client', ['host', 'more'], subscriptions ? 'topics' : 'partitions'],
       members.slice(0, 200).map(one => [one.id, visible(one.client_id), visible(one.host), visible((subscriptions?.[one.id] ?? one.partitions).join(', '))]))
   return {
-    title: !worst ? visible(name) : worst.records ? headline(worst) : lags.some(lag => lag.unknown > 0) ? `The lag of ${visible(name)} is unknown` : `${visible(name)} keeps up`,
+    title: !worst ? visible(name) : worst.records > (worst.in_flight ?? 0) ? headline(worst) : lags.some(lag => lag.unknown > 0) ? `The lag of ${visible(name)} is unknown` : `${visible(name)} keeps up`,
     isAlarm: worst && isAlarm(worst),
-    detail: info.data?.type === 'share' ? 'The group is a queue. The time is the age of the oldest record that its workers have not finished.'
+    detail: info.data?.type === 'share' ? 'The group is a queue. The time is the age of the oldest record that waits for a worker.'
       : 'The time is the age of the oldest record that the group has not committed.',
     sheets: [sheet(12, 'Lag', from(found, () => lagTable(lags))), lags.map(partitions), sheet(12, 'Members', from(info, members))],
     command: command('proglog', 'group', 'describe', named(name)),

@@ -259,7 +259,10 @@ impl Coordinator {
         let has_classic_members = self.has_members(id);
         let changed = self.meta.read(|state| {
             let exists = state.is_share_group(id);
-            if !exists && (!may_create || has_classic_members || state.group(id).is_some()) {
+            if !exists && (has_classic_members || state.group(id).is_some()) {
+                return Err(GroupFault::IsConsumerGroup);
+            }
+            if !exists && !may_create {
                 return Err(GroupFault::NoShareGroup);
             }
             let before = state.assigned_groups().get(id).cloned().unwrap_or_default();

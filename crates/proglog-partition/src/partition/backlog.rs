@@ -31,7 +31,7 @@ const CACHED_COUNTS_MAX: usize = 256;
 pub struct Backlog {
     /// The log start offset.
     pub start_offset: i64,
-    /// The last stable offset.
+    /// The last stable offset, or the high watermark with `read_uncommitted`.
     pub end_offset: i64,
     pub records: u64,
     /// If not, `records` is an upper bound.
@@ -139,6 +139,19 @@ impl Partition {
         backlog.records += counted + uncounted.end.abs_diff(uncounted.start);
         backlog.is_exact = uncounted.is_empty();
         backlog
+    }
+
+    /// The same with `read_uncommitted`, in a log that has transactions. Nothing is read, so older markers count as records.
+    #[doc(hidden)]
+    pub fn uncommitted_backlog(&self, offset: i64) -> Backlog {
+        let (compacted, newest_ms) = (self.compacted(), self.log_time());
+        self.group.with_state(|state| {
+            let (start_offset, end_offset) = (state.start_offset(), state.next_offset());
+            let offset = offset.max(start_offset).min(end_offset);
+            let records = state.recent_markers.records_in(offset..end_offset);
+            let is_exact = records == 0 || offset >= state.recent_markers.known_from().max(compacted.offset);
+            Backlog { start_offset, end_offset, records, is_exact, newest_ms }
+        })
     }
 
     /// Counts as much of a range as one read returns. The range is not empty, and lies before the last stable offset.

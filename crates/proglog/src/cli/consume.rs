@@ -293,7 +293,7 @@ async fn print_queue(
         if locked.is_drained() {
             for topic in new_topics.drain(..) {
                 tracing::warn!(
-                    "the queue is new to {topic}, and by default skips the records that are there; `group reset` moves its start"
+                    "the queue is new to {topic}, and by default skips the records that are there; `lsfs groups reset` moves its start"
                 );
             }
         }

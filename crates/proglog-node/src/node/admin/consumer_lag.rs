@@ -61,11 +61,28 @@ pub struct PartitionBacklog {
     pub usage: Option<ShareUsage>,
     /// The offsets after its start offset that a share group has finished.
     finished: Vec<Range<i64>>,
+    reads_uncommitted: bool,
 }
 
 impl PartitionBacklog {
     pub(super) fn position(&self, topic_id: u32) -> ReadPosition {
-        ReadPosition { topic_id, partition: self.partition, offset: self.committed.unwrap_or(0) }
+        let PartitionBacklog { partition, committed, reads_uncommitted, .. } = *self;
+        ReadPosition { topic_id, partition, offset: committed.unwrap_or(0), reads_uncommitted }
+    }
+
+    /// Where the records begin that no consumer has yet, if there are any. Workers get the oldest first, so those are in flight.
+    pub fn first_waiting(&self) -> Option<i64> {
+        let in_flight = self.usage.map_or(0, |usage| usage.in_flight);
+        let backlog = self.backlog.filter(|backlog| backlog.records > in_flight)?;
+        let Some(start) = self.committed.filter(|_| self.usage.is_some()) else {
+            return Some(self.committed.unwrap_or(0));
+        };
+        let start = start.max(backlog.start_offset);
+        let pass = |offset: i64, finished: &Range<i64>| match finished.start <= offset {
+            true => offset + (finished.end - finished.start.max(start)).max(0),
+            false => offset,
+        };
+        Some(self.finished.iter().fold(start + in_flight as i64, pass))
     }
 
     /// What is left of the backlog at the committed offset without the finished records.
@@ -113,13 +130,18 @@ enum BacklogSource {
     NoLeader,
 }
 
+/// Whether a group is known to get the records of open and aborted transactions.
+pub(super) fn reads_uncommitted(state: &MetaState, group: &str) -> bool {
+    state.is_share_group(group) && !state.group_settings(group).reads_committed()
+}
+
 /// The partitions that one group or all groups read, without their backlogs, by group and topic id.
 pub(super) fn unmeasured_lags(state: &MetaState, only: Option<&str>) -> Vec<TopicLag> {
     let mut lags = Vec::new();
     let mut room = if only.is_some() { usize::MAX } else { IDLE_UNCOMMITTED_MAX };
     for (name, group) in state.groups().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
         let read = partitions_read(state, name, group, &mut room);
-        let offsets = Vec::from_iter(read.offsets);
+        let (offsets, reads_uncommitted) = (Vec::from_iter(read.offsets), reads_uncommitted(state, name));
         for of_topic in offsets.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
             let ((topic_id, _), _) = of_topic[0];
             let Some(topic) = state.name_of(topic_id) else { continue };
@@ -133,6 +155,7 @@ pub(super) fn unmeasured_lags(state: &MetaState, only: Option<&str>) -> Vec<Topi
                     backlog: None,
                     usage: None,
                     finished: finished.collect(),
+                    reads_uncommitted,
                 }
             });
             lags.push(TopicLag {
@@ -238,7 +261,11 @@ impl Admin {
         // Short backlogs go first: if time runs out, a marker matters least in a long one.
         to_count.sort_by_cached_key(|(at, partition, _)| partition.next_offset().saturating_sub(at.offset));
         for (position, partition, is_compacted) in to_count {
-            backlogs.insert(position, partition.backlog(position.offset, is_compacted, deadline).await);
+            let backlog = match position.reads_uncommitted && partition.has_transactions() {
+                true => partition.uncommitted_backlog(position.offset),
+                false => partition.backlog(position.offset, is_compacted, deadline).await,
+            };
+            backlogs.insert(position, backlog);
             tokio::task::coop::consume_budget().await;
         }
         backlogs
@@ -324,11 +351,34 @@ fn by_partition(positions: &[ReadPosition]) -> impl Iterator<Item = &[ReadPositi
 mod tests {
     use super::*;
 
+    fn queue() -> PartitionBacklog {
+        let (committed, finished) = (Some(10), vec![12..15, 18..25]);
+        PartitionBacklog {
+            partition: 0,
+            committed,
+            backlog: None,
+            usage: None,
+            finished,
+            reads_uncommitted: true,
+        }
+    }
+
+    #[test]
+    fn records_in_flight_do_not_wait() {
+        let first_waiting = |start_offset, in_flight| {
+            let backlog =
+                queue().unfinished(Backlog { start_offset, end_offset: 26, records: 16, ..Backlog::EMPTY });
+            let usage = Some(ShareUsage { in_flight, redeliveries: 0 });
+            PartitionBacklog { backlog: Some(backlog), usage, ..queue() }.first_waiting()
+        };
+        let all = [0, 1, 2, 4, 5, 6].map(|in_flight| first_waiting(0, in_flight));
+        assert_eq!(all, [Some(10), Some(11), Some(15), Some(17), Some(25), None]);
+        assert_eq!(first_waiting(13, 1), Some(16), "after a trim");
+    }
+
     #[test]
     fn finished_records_leave_the_backlog_and_markers_do_not_count_twice() {
-        let finished = vec![12..15, 18..25];
-        let one =
-            PartitionBacklog { partition: 0, committed: Some(10), backlog: None, usage: None, finished };
+        let one = queue();
         for (start_offset, records, expected) in [
             (0, 10, (5, true)),
             (13, 7, (3, true)),

@@ -9,7 +9,7 @@ use proglog_wire::start::Start;
 use serde_json::json;
 
 use super::Admin;
-use super::consumer_lag::LAG_REQUEST_TIME;
+use super::consumer_lag::{LAG_REQUEST_TIME, reads_uncommitted};
 use crate::api::{DeleteOffsets, DeletedOffsets, GroupOffset, OffsetChange, OffsetChanges, ResetOffsets};
 use crate::groups::may_subscribe_to;
 use crate::meta::{CommittedOffset, ConsumerGroup, MetaCommand, MetaError, Place, Refused, Topic};
@@ -180,7 +180,7 @@ impl Admin {
             if let (ResetTarget::To(Start::Offset(offset)), false) = (target, request.clamp) {
                 check_in_log(name, offset, &changes)?;
             }
-            self.count_moved_records(topic.id, &mut changes).await;
+            self.count_moved_records(group, topic.id, &mut changes).await;
             self.count_finished_records(group, topic.id, &mut changes);
             let has_members = !found.generation.members.is_empty();
             if !request.dry_run {
@@ -231,11 +231,13 @@ impl Admin {
     }
 
     /// Replaces differences of offsets with counts of records, where those are exact.
-    async fn count_moved_records(&self, topic_id: u32, changes: &mut [OffsetChange]) {
+    async fn count_moved_records(&self, group: &str, topic_id: u32, changes: &mut [OffsetChange]) {
+        let reads_uncommitted = self.meta.read(|state| reads_uncommitted(state, group));
         let positions =
             |change: &OffsetChange| {
-                [change.old_offset.unwrap_or(change.new_offset), change.new_offset]
-                    .map(|offset| ReadPosition { topic_id, partition: change.partition, offset })
+                [change.old_offset.unwrap_or(change.new_offset), change.new_offset].map(|offset| {
+                    ReadPosition { topic_id, partition: change.partition, offset, reads_uncommitted }
+                })
             };
         let all = changes.iter().flat_map(positions).collect();
         let backlogs = self.backlogs(all, LAG_REQUEST_TIME).await;

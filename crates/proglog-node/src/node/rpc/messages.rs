@@ -84,6 +84,9 @@ pub(crate) struct ReadPosition {
     pub(crate) topic_id: u32,
     pub(crate) partition: u32,
     pub(crate) offset: i64,
+    /// Only share groups say so, and older nodes have none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reads_uncommitted: bool,
 }
 
 impl ReadPosition {

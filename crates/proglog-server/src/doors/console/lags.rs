@@ -182,17 +182,17 @@ impl Surveyor {
                 node.meta().read(|state| state.group(&group).is_some_and(|it| !it.offsets.is_empty()));
             let rebalanced_ms = rebalances.last_ms(&group).filter(|_| has_commits);
             let mut confirmed_ms = 0;
-            for PartitionBacklog { partition, committed, backlog, usage, .. } in partitions {
+            for one in partitions {
+                let PartitionBacklog { partition, committed, backlog, usage, .. } = one;
                 if let Some((total, usage)) = lag.usage.as_mut().zip(usage) {
                     total.add(usage);
                 }
                 let (place, records) = ((topic_id, partition), backlog.map(|backlog| backlog.records));
-                let age = match records {
-                    None => None,
-                    Some(0) => Some(Some(0)),
-                    Some(_) => {
+                let age = match one.first_waiting() {
+                    None => records.map(|_| Some(0)),
+                    Some(offset) => {
                         let is_late = lag.lag_ms >= LAG_MS;
-                        self.age_ms(&mut round, place, committed.unwrap_or(0), is_late).await.ok()
+                        self.age_ms(&mut round, place, offset, is_late).await.ok()
                     }
                 };
                 let (lag_ms, is_uncommitted) = (age.flatten(), committed.is_none() && records > Some(0));

@@ -190,7 +190,9 @@ impl Coded for GroupFault {
             GroupFault::Level | GroupFault::ShareLevel => ErrorCode::UNSUPPORTED_VERSION,
             GroupFault::Unavailable => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             GroupFault::NotUpgradable(_) | GroupFault::Classic => ErrorCode::GROUP_ID_NOT_FOUND,
-            GroupFault::IsShareGroup | GroupFault::NoShareGroup => ErrorCode::GROUP_ID_NOT_FOUND,
+            GroupFault::IsShareGroup | GroupFault::IsConsumerGroup | GroupFault::NoShareGroup => {
+                ErrorCode::GROUP_ID_NOT_FOUND
+            }
             GroupFault::LongShareId => ErrorCode::INVALID_REQUEST,
             GroupFault::Unreleased => ErrorCode::UNRELEASED_INSTANCE_ID,
             GroupFault::FencedEpoch => ErrorCode::FENCED_MEMBER_EPOCH,

@@ -364,6 +364,28 @@ async fn each_node_shows_the_backlog_the_records_in_flight_and_the_redeliveries(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backlog_follows_the_isolation_level() {
+    let (_dir, running, at) = start().await;
+    create(&at, "t", "").await;
+    assert_eq!(alter(&at, "q", "t", &[(0, 0)]).await, ["ok", "ok"]);
+    let backlog = async || {
+        let row = get(&running, "/v1/groups/q").await["partitions"][0].clone();
+        json!([row["lag"], row["is_exact"], row["end_offset"]])
+    };
+    let mut writer = transactions::Transactional::new(&running, "id", 600_000).await;
+    writer.write("committed").await.unwrap();
+    assert_eq!(writer.end(true).await, "ok");
+    writer.write_first("t", "open").await.unwrap();
+    produce(&at, "t", batch_at(&[1])).await;
+    assert_eq!(backlog().await, json!([3, true, 4]));
+    assert_eq!(writer.end(false).await, "ok");
+    until("the markers count", async || backlog().await == json!([5, false, 5])).await;
+    pipe(&["group", "settings", "q", "-c", "share.isolation.level=read_committed", "--server", &at], b"");
+    assert_eq!(backlog().await, json!([2, true, 5]));
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_accepts_what_it_has_printed_and_nothing_else() {
     let (_dir, running, at) = start().await;
     let run =
@@ -391,6 +413,10 @@ async fn the_command_accepts_what_it_has_printed_and_nothing_else() {
         assert_eq!(failed.status.code(), Some(3), "{failed:?}");
     }
     assert_eq!([consume(&[]), consume(&[])], ["8\n9\n", ""]);
+    let as_group = proglog(&["consume", "t", "--group", "q", "--server", &at]).output().unwrap();
+    assert!(text(&as_group.stderr).contains("is a queue"), "{as_group:?}");
+    run(&["group", "delete", "q"], "");
+    consume(&["-n", "0"]);
     run(&["group", "reset", "q", "--topic", "t", "--to", "beginning"], "");
     assert_eq!(consume(&[]).lines().count(), 10);
     run(&["group", "delete", "q"], "");
