@@ -86,6 +86,6 @@ def groups(run):
     run(f"{DESCRIBE} workers")
     run("share-groups --delete --group missing")
     run("share-groups --delete --group workers")
-    run("share-groups --delete --all-groups")
+    run("share-groups --delete --all-groups", only(r"'[\w-]+'|was successful"))
     run("share-groups --list")
     run("topics --delete --topic jobs")
