@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
+use futures_util::future::BoxFuture;
 use proglog::doors::{FileRights, OtherDoors, Signers};
 use proglog::tier::StoreOptions;
+use seekfs::View;
 use seekfs::manifest::Tree;
 use seekfs_server::paths::{PathRules, Paths};
 use seekfs_server::s3::Gate;
@@ -58,6 +60,15 @@ impl PathRules for Rights {
 
     fn shows(&self, namespace: &str, path: &str) -> bool {
         self.0.shows(namespace, path)
+    }
+
+    fn hides<'a>(
+        &'a self,
+        namespace: &'a str,
+        version: &'a View,
+        path: &'a str,
+    ) -> BoxFuture<'a, seekfs::Result<bool>> {
+        self.0.hides(namespace, version, path)
     }
 }
 

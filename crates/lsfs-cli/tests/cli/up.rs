@@ -15,6 +15,7 @@ use seekfs::Namespace;
 use seekfs::publish::{Changes, Content, Publisher, UploadOptions};
 use seekfs::store::Directory;
 
+use crate::backup::{at, start};
 use crate::damage::flip_bit;
 use crate::lsfs;
 use crate::support::{Lsfs, Running, Scratch, wait_until};
@@ -307,6 +308,86 @@ fn old_records_become_files_for_those_who_may_consume_them() {
     assert!(found.text().contains(&format!("{} at byte 0, record 0", damaged.display())), "{}", found.text());
     lsfs!("consume", "--from-store", &data.join("objects"), "open").run().expect(4).says(&[&file("open")]);
     lsfs!("consume", "--from-store", &data.join("objects"), "none").run().expect(1);
+}
+
+#[test]
+fn the_files_of_a_deleted_topic_are_not_for_the_consumers_of_its_name() {
+    let scratch = Scratch::new();
+    let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
+    let files = [("topics", "s/0/00000000000000000000.log"), ("tables", "s/table.json")];
+    let (running, address) = start(&data);
+    let mut pinned = Vec::new();
+    for (records, pin) in [(1, "deleted"), (2, "present")] {
+        if pin == "present" {
+            at(&address, "topics delete s").run().expect(0);
+        }
+        let settings = "-c table.enable=true -c remote.storage.enable=true -c remote.storage.delay.ms=0";
+        at(&address, &format!("topics create s {settings}")).run().expect(0);
+        at(&address, "produce -q s").input("{}\n".repeat(records).as_bytes()).expect(0);
+        at(&address, "tables sync s").run().expect(0);
+        wait_until("the records are uploaded", || {
+            let ends = get(&address, "/blob?ns=topics&path=s/0/partition.json");
+            ends.contains(&format!(r#""next_offset":{records},"#))
+        });
+        for (name, path) in files {
+            let answer = ask(&address, &format!("HEAD /{name}/{path}"), "", "");
+            let header = |name: &str| {
+                let value = answer.lines().find_map(|line| line.strip_prefix(name));
+                value.unwrap_or_else(|| panic!("{answer}")).trim_matches('"').to_string()
+            };
+            let version: u64 = header("x-amz-version-id: ").parse().unwrap();
+            let namespace = Namespace::new(Arc::new(Directory::new(data.join("objects"))), name).unwrap();
+            let pinning = namespace.pin(pin, Some(seekfs::layout::Version(version)));
+            tokio::runtime::Runtime::new().unwrap().block_on(pinning).unwrap();
+            pinned.push((name, path, version, header("etag: "), pin == "present"));
+        }
+    }
+    // The pinned versions become older ones.
+    at(&address, "produce -q s").input(b"{}\n").expect(0);
+    at(&address, "tables sync s").run().expect(0);
+    wait_until("the next upload", || {
+        get(&address, "/blob?ns=topics&path=s/0/partition.json").contains(r#""next_offset":3,"#)
+    });
+    let check = |address: &str, is_admin: bool| {
+        for (name, path, version, hash, is_present) in &pinned {
+            let is_there = is_admin || *is_present;
+            let item = format!(r#"[{{"path": "{path}", "off": 0, "len": 1}}]"#);
+            for (request, body) in [
+                (format!("HEAD /blob?ns={name}&v={version}&path={path}"), ""),
+                (format!("POST /readv?ns={name}&v={version}"), item.as_str()),
+                (format!("HEAD /{name}.v{version}/{path}"), ""),
+                (format!("HEAD /{name}/{path}?versionId={version}"), ""),
+                (format!("GET /{name}.v{version}/{path}?tagging"), ""),
+            ] {
+                let answer = ask(address, &request, "", body);
+                let status = if is_there { "HTTP/1.1 200" } else { "HTTP/1.1 404" };
+                assert!(answer.starts_with(status), "{request}: {answer}");
+            }
+            let range = ask(address, &format!("GET /{name}.v{version}/{path}"), "Range: bytes=0-0\r\n", "");
+            assert!(range.starts_with(if is_there { "HTTP/1.1 206" } else { "HTTP/1.1 404" }), "{range}");
+            for listing in [
+                format!("/list?ns={name}&v={version}"),
+                format!("/v1/files/{name}?v={version}"),
+                format!("/{name}.v{version}?list-type=2"),
+                format!("/{name}.v{version}"),
+            ] {
+                let listed = get(address, &listing);
+                assert!(listed.starts_with("HTTP/1.1 200"), "{listing}: {listed}");
+                assert_eq!(listed.contains(*path), is_there, "{listing}: {listed}");
+            }
+            let versions = get(address, &format!("/{name}?versions"));
+            assert_eq!(versions.contains(hash.as_str()), is_there, "{versions}");
+        }
+    };
+    check(&address, true);
+    stop(running);
+
+    fs::write(&policy, "p, anonymous, namespace:t*, consume\np, anonymous, topic:s, consume").unwrap();
+    let (running, address) = wait_until_up(
+        lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
+    );
+    check(&address, false);
+    stop(running);
 }
 
 #[test]

@@ -25,6 +25,7 @@ mod mapped_ports;
 mod metrics;
 mod network;
 mod oidc;
+mod origins;
 mod pace;
 mod pool;
 mod prefetch;

@@ -12,17 +12,19 @@ use axum::http::{Extensions, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use console::Sites;
+use futures_util::future::BoxFuture;
 use proglog_node::access::{
     Action, Caller, Denied, Proof, Resource, ResourceKind, Secret, decode_user, encode_user,
 };
 use proglog_node::node::Node;
 use proglog_partition::tier::topic_of;
 use proglog_replication::metrics::CacheReport;
-use seekfs::SeekFs;
 use seekfs::manifest::Tree;
+use seekfs::{SeekFs, View};
 
 use super::guard::{is_grpc, of_other_site, rules_unknown, unknown};
 use super::lobby::Seat;
+use super::origins::Origins;
 
 /// S3 keys that have the rights of a caller, and end with the token or password that it has shown. `None` if it has shown neither:
 /// they would outlive a console session, and a certificate or an OIDC token need not be of the user that has its name.
@@ -48,7 +50,7 @@ fn look_up(node: &Node, access_key: &str) -> (String, String, Option<Secret>) {
 
 /// The users of a node, as an S3 door needs them. The access key of a user is its name, or one that the catalog has given out.
 #[derive(Clone)]
-pub struct Signers(Arc<Node>);
+pub struct Signers(Arc<Node>, Arc<Origins>);
 
 /// Whether the door has asked about a request. If it refuses one without, the signature was wrong.
 #[derive(Clone, Default)]
@@ -61,7 +63,7 @@ pub(super) struct Stopping(pub(super) tokio::sync::watch::Receiver<bool>);
 impl Signers {
     /// Those of a node.
     pub fn new(node: Arc<Node>) -> Signers {
-        Signers(node)
+        Signers(node, Arc::default())
     }
 
     /// Adds a cache to the node's metrics for as long as the returned routes exist.
@@ -148,7 +150,11 @@ impl Signers {
 
     /// Which files a request may read.
     pub fn rights(&self, request: &Extensions, signer: Option<&str>) -> FileRights {
-        FileRights { node: Arc::clone(&self.0), caller: self.caller(request, signer) }
+        FileRights {
+            node: Arc::clone(&self.0),
+            origins: Arc::clone(&self.1),
+            caller: self.caller(request, signer),
+        }
     }
 
     /// Whether a stream for an admin may go on: its caller still is one, and the server does not stop.
@@ -169,6 +175,7 @@ impl Signers {
 /// What one caller may read of the namespaces that it may enter: the files of a topic are for those who may consume it.
 pub struct FileRights {
     node: Arc<Node>,
+    origins: Arc<Origins>,
     caller: Result<Arc<Caller>, Denied>,
 }
 
@@ -199,6 +206,30 @@ impl FileRights {
     pub fn shows(&self, namespace: &str, path: &str) -> bool {
         let Some((action, resource)) = self.needed(namespace, path) else { return true };
         self.caller.as_ref().is_ok_and(|caller| self.node.authorizer().permits(caller, action, resource))
+    }
+
+    /// Whether a file of a version is only for admins: its topic was deleted or lost, and the rules for that name mean another one.
+    #[doc(hidden)]
+    pub fn hides<'a>(
+        &'a self,
+        namespace: &'a str,
+        version: &'a View,
+        path: &'a str,
+    ) -> BoxFuture<'a, seekfs::Result<bool>> {
+        let is_admin =
+            |caller: &Arc<Caller>| self.node.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
+        let name = self.needed(namespace, path).and(topic_of(path));
+        let name = name.filter(|_| !self.caller.as_ref().is_ok_and(is_admin));
+        Box::pin(async move {
+            let Some(name) = name else { return Ok(false) };
+            let origin = if self.node.tables().are_in(namespace) {
+                self.origins.of_table(version, name).await?
+            } else {
+                self.origins.of_records(version, path).await?
+            };
+            let present = self.node.meta().read(|state| state.topic(name).map(|topic| topic.id));
+            Ok(origin.is_none() || origin != present)
+        })
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn blob(
     let Query(query) = query.map_err(with_example)?;
     admit(&paths, &query.ns, &query.path)?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
-    let file = view.file(&query.path)?;
+    let file = paths.open(&query.ns, &view, &query.path).await?;
     let (size, hash) = (file.about().size, file.about().hash);
     if let Some(expected) = &query.hash {
         let wrong = |reason: &str| Failed(StatusCode::BAD_REQUEST, format!("hash: {reason}"));

@@ -102,7 +102,9 @@ async fn overview(
         (used.into_iter().filter(is_shown).take(READING_MAX).collect(), Vec::new());
     for file in used {
         let Ok(view) = fs.view(&file.namespace, None).await else { continue };
-        reading.extend(row(&file.namespace, &view, &file.path, Some(file.reads)));
+        if paths.open(&file.namespace, &view, &file.path).await.is_ok() {
+            reading.extend(row(&file.namespace, &view, &file.path, Some(file.reads)));
+        }
     }
     let namespaces = if query.namespaces { Some(fs.namespaces().await?) } else { None };
     let stats = fs.stats();
@@ -165,8 +167,9 @@ async fn namespace(
             .for_each(|(pin, version)| all.entry(version.0).or_default().push(pin));
         versions = Some(all.into_iter().rev().collect());
     }
-    let (files, next) = super::list::page(&view, &paths, &name, &query.prefix, query.after, FILES_MAX);
-    let files = files.into_iter().filter_map(|file| row(&name, &view, &file.path, None)).collect();
+    let (files, next) =
+        super::list::page(&view, &paths, &name, &query.prefix, query.after.as_deref(), FILES_MAX).await?;
+    let files = files.into_iter().filter_map(|file| row(&name, &view, file.name, None)).collect();
     Ok(Json(Listing {
         version: view.version().0,
         created_at: view.tree().manifest().created_at.clone(),

@@ -70,7 +70,8 @@ pub(super) async fn hint(
     let mut hinted = Hinted { bytes: 0, missing: Vec::new() };
     let mut found = Vec::with_capacity(ranges.len());
     for HintedRange { path, off, len } in ranges {
-        match view.file(&path) {
+        let opened = paths.open(&query.ns, &view, &path).await;
+        match opened {
             Ok(file) => {
                 let size = file.about().size;
                 let range = off.min(size)..len.map_or(size, |len| off.saturating_add(len).min(size));

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use seekfs::manifest::File;
+use seekfs::manifest::Entry;
 use seekfs::{SeekFs, View};
 use serde::{Deserialize, Serialize};
 
@@ -45,22 +45,19 @@ struct ListedFile {
 }
 
 /// Files that the caller may see, and the path that the next page comes after.
-pub(super) fn page<'a>(
+pub(super) async fn page<'a>(
     view: &'a View,
-    paths: &Paths,
-    ns: &str,
-    prefix: &str,
-    after: Option<String>,
+    paths: &'a Paths,
+    ns: &'a str,
+    prefix: &'a str,
+    after: Option<&'a str>,
     limit: usize,
-) -> (Vec<&'a File>, Option<String>) {
-    // The first path that is greater.
-    let after = after.map(|after| after + "\0");
-    let from = after.as_deref().unwrap_or_default().max(prefix);
-    let found = view.tree().files_from(from).take_while(|file| file.path.starts_with(prefix));
-    let mut found = found.filter(|file| paths.shows(ns, &file.path));
-    let files: Vec<&File> = found.by_ref().take(limit).collect();
-    let next = found.next().and(files.last()).map(|last| last.path.to_string());
-    (files, next)
+) -> seekfs::Result<(Vec<Entry<'a>>, Option<String>)> {
+    let all = view.tree().list(prefix, "", after.unwrap_or_default());
+    let mut entries = paths.first_shown(ns, view, all, limit + 1).await?;
+    let next = entries.get(limit).map(|_| entries[limit - 1].name.to_string());
+    entries.truncate(limit);
+    Ok((entries, next))
 }
 
 pub(super) async fn list(
@@ -71,10 +68,10 @@ pub(super) async fn list(
     let Query(query) = query?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
     let limit = query.limit.and_then(|limit| limit.parse().ok()).unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
-    let (files, next) = page(&view, &paths, &query.ns, &query.prefix, query.after, limit);
+    let (files, next) = page(&view, &paths, &query.ns, &query.prefix, query.after.as_deref(), limit).await?;
     let files = files
         .into_iter()
-        .map(|file| ListedFile {
+        .map(|Entry { file, .. }| ListedFile {
             path: file.path.to_string(),
             size: file.size,
             hash: format!("{:?}", file.hash),

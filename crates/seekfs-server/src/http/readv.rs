@@ -10,7 +10,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use seekfs::{OpenFile, SeekFs, View};
+use seekfs::{OpenFile, SeekFs};
 use serde::Deserialize;
 
 use super::{Failed, admit, view};
@@ -39,8 +39,8 @@ pub(super) struct Item {
 }
 
 /// An item whose file is there. The range must lie in it.
-fn open(view: &View, item: &Item) -> Result<(OpenFile, Range<u64>), Failed> {
-    let file = view.file(&item.path)?;
+fn with_range(file: seekfs::Result<OpenFile>, item: &Item) -> Result<(OpenFile, Range<u64>), Failed> {
+    let file = file?;
     let size = file.about().size;
     match item.off.checked_add(item.len).filter(|end| *end <= size) {
         Some(end) => Ok((file, item.off..end)),
@@ -94,10 +94,10 @@ pub(super) async fn readv(
     }
     items.iter().try_for_each(|item| admit(&paths, &query.ns, &item.path))?;
     let view = view(&fs, &query.ns, query.v.as_deref()).await?;
-    let opened: Vec<_> = items.iter().map(|item| open(&view, item)).collect();
-    let mut files = Vec::with_capacity(opened.len());
-    for file in opened {
-        match file {
+    let mut files = Vec::with_capacity(items.len());
+    for item in &items {
+        let file = paths.open(&query.ns, &view, &item.path).await;
+        match with_range(file, item) {
             Err(failed) if !is_framed => return Err(failed),
             file => files.push(file),
         }

@@ -8,10 +8,10 @@ use s3s::dto::{
     CommonPrefix, ETag, EncodingType, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
     ListObjectsV2Output, Object, ObjectStorageClass,
 };
-use s3s::{S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Result, s3_error};
 use seekfs::View;
 
-use super::Door;
+use super::{Door, failed};
 use crate::paths::Paths;
 
 /// Keys and folders of one page.
@@ -60,9 +60,10 @@ impl<'a> Listing<'a> {
         if self.is_escaped { utf8_percent_encode(text, ESCAPED).to_string() } else { text.to_string() }
     }
 
-    fn page(&self, view: &View, after: &str, shows: impl Fn(&str) -> bool) -> Page {
-        let mut entries =
-            view.tree().list(self.prefix, self.delimiter, after).filter(|entry| shows(&entry.file.path));
+    async fn page(&self, paths: &Paths, namespace: &str, view: &View, after: &str) -> S3Result<Page> {
+        let all = view.tree().list(self.prefix, self.delimiter, after);
+        let shown = paths.first_shown(namespace, view, all, self.most as usize + 1).await;
+        let mut entries = shown.map_err(failed(S3ErrorCode::InternalError))?.into_iter();
         let (mut files, mut folders, mut last) = (Vec::new(), Vec::new(), None);
         for entry in entries.by_ref().take(self.most as usize) {
             let name = Some(self.text(entry.name));
@@ -79,7 +80,7 @@ impl<'a> Listing<'a> {
             }
             last = Some(entry.name);
         }
-        Page { files, folders, next: entries.next().and(last).map(str::to_string) }
+        Ok(Page { files, folders, next: entries.next().and(last).map(str::to_string) })
     }
 }
 
@@ -108,7 +109,7 @@ pub(super) async fn with_tokens(
     };
     let view = door.view(&input.bucket, version.as_deref()).await?;
     let Page { files, folders, next } =
-        listing.page(&view, &after, |path| paths.shows(door.name_of(&input.bucket), path));
+        listing.page(paths, door.name_of(&input.bucket), &view, &after).await?;
     let token = |after| BASE64_URL_SAFE_NO_PAD.encode(format!("{} {after}", view.version().0));
     Ok(ListObjectsV2Output {
         prefix: Some(listing.text(listing.prefix)),
@@ -138,7 +139,7 @@ pub(super) async fn with_markers(
     let after = input.marker.as_deref().unwrap_or_default();
     let view = door.view(&input.bucket, None).await?;
     let Page { files, folders, next } =
-        listing.page(&view, after, |path| paths.shows(door.name_of(&input.bucket), path));
+        listing.page(paths, door.name_of(&input.bucket), &view, after).await?;
     Ok(ListObjectsOutput {
         prefix: Some(listing.text(listing.prefix)),
         delimiter: delimiter.map(|delimiter| listing.text(delimiter)),

@@ -19,6 +19,7 @@ use super::list::{self, timestamp};
 use super::{Door, failed, signer, text, versions};
 use crate::body::{body_of, body_of_object};
 use crate::conditions::names;
+use crate::paths::Paths;
 
 /// An object that is replaced all the time is looked at so often for one request.
 const LOOKS_MAX: usize = 4;
@@ -110,7 +111,7 @@ impl Asked<'_> {
 }
 
 impl Door {
-    async fn find(&self, asked: &Asked<'_>) -> S3Result<Found> {
+    async fn find(&self, asked: &Asked<'_>, paths: &Paths) -> S3Result<Found> {
         let mut headers = HeaderMap::with_capacity(8);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         let (file, etag, modified) = match self.buckets.objects.get(asked.bucket) {
@@ -128,7 +129,8 @@ impl Door {
             }
             None => {
                 let view = self.view_with(asked.bucket, asked.version, asked.key).await?;
-                let file = view.file(asked.key).map_err(failed(S3ErrorCode::NoSuchKey))?;
+                let file = paths.open(self.name_of(asked.bucket), &view, asked.key).await;
+                let file = file.map_err(failed(S3ErrorCode::NoSuchKey))?;
                 headers.insert("x-amz-version-id", view.version().0.into());
                 let (etag, modified) =
                     (format!("\"{}\"", file.about().hash), view.tree().published_ms(file.about()));
@@ -185,10 +187,10 @@ impl Door {
 #[async_trait::async_trait]
 impl S3 for Door {
     async fn get_object(&self, request: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
-        let asked = asked!(request);
+        let (asked, paths) = (asked!(request), self.gate.paths(&request.extensions, signer(&request)));
         let (objects, mut looks) = (self.buckets.objects.get(asked.bucket), 1..LOOKS_MAX);
         loop {
-            let Found { file, range, content_range, mut headers } = self.find(&asked).await?;
+            let Found { file, range, content_range, mut headers } = self.find(&asked, &paths).await?;
             let body = match objects {
                 Some(objects) => body_of_object(objects, &file, range).await,
                 None => body_of(&file, range).await,
@@ -211,7 +213,8 @@ impl S3 for Door {
         &self,
         request: S3Request<HeadObjectInput>,
     ) -> S3Result<S3Response<HeadObjectOutput>> {
-        let Found { headers, content_range, .. } = self.find(&asked!(request)).await?;
+        let paths = self.gate.paths(&request.extensions, signer(&request));
+        let Found { headers, content_range, .. } = self.find(&asked!(request), &paths).await?;
         Ok(S3Response::with_headers(HeadObjectOutput { content_range, ..Default::default() }, headers))
     }
 
@@ -258,7 +261,8 @@ impl S3 for Door {
         let GetObjectTaggingInput { bucket, key, version_id, .. } = &request.input;
         self.check_is_namespace(bucket)?;
         let view = self.view_with(bucket, version_id.as_deref(), key).await?;
-        view.file(key).map_err(failed(S3ErrorCode::NoSuchKey))?;
+        let paths = self.gate.paths(&request.extensions, signer(&request));
+        paths.open(self.name_of(bucket), &view, key).await.map_err(failed(S3ErrorCode::NoSuchKey))?;
         Ok(S3Response::new(GetObjectTaggingOutput::default()))
     }
 

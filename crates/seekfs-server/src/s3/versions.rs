@@ -1,6 +1,7 @@
 //! `ListObjectVersions`: the contents that each path of a namespace has had, the newest first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use s3s::dto::{
     CommonPrefix, DeleteMarkerEntry, ETag, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion,
@@ -9,7 +10,7 @@ use s3s::dto::{
 use s3s::{S3ErrorCode, S3Result, s3_error};
 use seekfs::layout::{FileHash, Version, split_bucket};
 use seekfs::manifest::Entry;
-use seekfs::{Error, View};
+use seekfs::{Error, SeekFs, View};
 
 use super::list::{Listing, timestamp};
 use super::{Door, failed};
@@ -58,29 +59,35 @@ impl Histories {
     }
 }
 
-/// Shows the versions of a bucket one at a time, the newest first.
-async fn each_version(door: &Door, bucket: &str, mut look: impl FnMut(&View)) -> S3Result<()> {
-    let ((name, fixed), fs) = (split_bucket(bucket), &door.buckets.fs);
-    let present = door.view(bucket, None).await?;
-    look(&present);
-    let older = async {
+/// The versions of a namespace before one, the newest first. They are opened one at a time.
+#[derive(Default)]
+struct Older {
+    left: BTreeSet<Version>,
+    steps: Range<usize>,
+}
+
+impl Older {
+    async fn than(fs: &SeekFs, name: &str, present: &View) -> seekfs::Result<Older> {
         let mut left = BTreeSet::from_iter(fs.namespace(name)?.pins().await?.into_values());
         left.retain(|pinned| *pinned < present.version());
         left.extend(present.tree().manifest().follows);
-        let mut steps = 2..VERSIONS_MAX;
-        while let Some(version) = left.pop_last() {
+        Ok(Older { left, steps: 2..VERSIONS_MAX })
+    }
+
+    async fn open_next(&mut self, fs: &SeekFs, name: &str) -> seekfs::Result<Option<View>> {
+        while let Some(version) = self.left.pop_last() {
             let view = match fs.view(name, Some(version)).await {
                 Err(Error::NotFound(_)) => continue,
                 view => view?,
             };
-            look(&view);
-            left.extend(
-                view.tree().manifest().follows.filter(|before| *before < version && steps.next().is_some()),
-            );
+            let before = view.tree().manifest().follows.filter(|before| *before < version);
+            if before.is_some() && self.steps.next().is_some() {
+                self.left.extend(before);
+            }
+            return Ok(Some(view));
         }
-        Ok(())
-    };
-    if fixed.is_some() { Ok(()) } else { older.await.map_err(failed(S3ErrorCode::NoSuchBucket)) }
+        Ok(None)
+    }
 }
 
 pub(super) async fn list(
@@ -94,16 +101,22 @@ pub(super) async fn list(
     let below =
         input.version_id_marker.as_deref().filter(|id| !id.is_empty()).map(str::parse::<Version>).transpose();
     let below = below.map_err(|fault| s3_error!(InvalidArgument, "{fault}"))?;
-    let mut histories = Histories::default();
-    let look = |view: &View| {
+    let ((name, fixed), fs) = (split_bucket(&input.bucket), &door.buckets.fs);
+    let present = door.view(&input.bucket, None).await?;
+    let mut older = match fixed {
+        Some(_) => Older::default(),
+        None => Older::than(fs, name, &present).await.map_err(failed(S3ErrorCode::NoSuchBucket))?,
+    };
+    let (mut histories, mut next) = (Histories::default(), Some(present));
+    while let Some(view) = next {
         let begun =
             below.and_then(|_| Entry::of(view.tree().file(after)?, listing.prefix, listing.delimiter));
         let entries = begun.into_iter().chain(view.tree().list(listing.prefix, listing.delimiter, after));
-        let shown = entries.filter(|entry| paths.shows(door.name_of(&input.bucket), &entry.file.path));
         // The marker's own name may have nothing left, and one more shows that the listing goes on.
-        histories.add_older(view, shown, most + 2);
-    };
-    each_version(door, &input.bucket, look).await?;
+        let shown = paths.first_shown(name, &view, entries, most + 2).await;
+        histories.add_older(&view, shown.map_err(failed(S3ErrorCode::InternalError))?.into_iter(), most + 2);
+        next = older.open_next(fs, name).await.map_err(failed(S3ErrorCode::NoSuchBucket))?;
+    }
 
     let mut rows = histories.by_name.iter().flat_map(|(name, (states, _))| {
         let left =
