@@ -27,6 +27,7 @@
 mod aborted;
 mod connection;
 mod consumer;
+mod last_records;
 mod member;
 mod producer;
 mod security;
@@ -52,6 +53,8 @@ use crate::token_source::TokenSource;
 use connection::Connection;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord};
+#[doc(hidden)]
+pub use last_records::LastRecords;
 #[doc(hidden)]
 pub use producer::ProducerIdentity;
 #[doc(hidden)]
@@ -138,6 +141,10 @@ fn explain(code: i16) -> String {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "there is no such topic or partition".to_string(),
         ErrorCode::INVALID_TOPIC_EXCEPTION => {
             "no topic can have this name: use letters, digits, '.', '_' and '-'".to_string()
+        }
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
+            "it is a queue, which `consume --queue` reads, or its members use another protocol or assignor"
+                .to_string()
         }
         ErrorCode::MESSAGE_TOO_LARGE => "a record is larger than the topic allows".to_string(),
         ErrorCode::KAFKA_STORAGE_ERROR => format!(
