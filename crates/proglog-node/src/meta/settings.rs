@@ -243,7 +243,8 @@ impl TopicSettings {
     }
 
     /// How long a tombstone stays after the earlier records of its key have gone, in milliseconds.
-    pub(crate) fn delete_retention_ms(&self) -> i64 {
+    #[doc(hidden)]
+    pub fn delete_retention_ms(&self) -> i64 {
         self.number(DELETE_RETENTION_MS)
     }
 

@@ -71,7 +71,7 @@ pub use offline::files::{
     NodeFiles, create_closed_dir, files_of, is_in_use, is_node, lost_logs, missing_logs, only_stored,
     short_logs,
 };
-pub use offline::former_ends::clamp_to_former_ends;
+pub use offline::former_ends::{clamp_to_former_ends, stored_restores};
 pub use offline::logs::{open_repaired, open_stopped, replay_journal};
 pub use offline::recovery::{RecoveredPartition, Recovery, stored_tables};
 pub use offline::rescue::{leave_old_cluster, rewind_readers};

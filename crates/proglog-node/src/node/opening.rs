@@ -19,15 +19,19 @@ use super::membership::Membership;
 use super::membership::contacts::read_contacts;
 use super::membership::identity::{Identity, IdentityFile};
 use super::membership::joining::{find_callers, join};
+use super::offline::former_ends::{RESTORE_PREFIX, save_ends, topic_ends};
 use super::offline::salvage::StoppedNode;
 use super::options::{ClusterOptions, NodeError, NodeOptions};
 use super::replicas::Replicas;
+use super::replicas::fault::PartitionFault;
 use super::replicas::limits::files_max;
 use super::replicas::partitions::Partitions;
 use super::replicas::room::Room;
 use super::replicas::storage::Storage;
 use super::stamp;
-use crate::meta::{ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState};
+use crate::meta::{
+    ClusterNode, FIRST_NODE, HEARTBEAT_MS, MetaCommand, MetaError, MetaLog, MetaState, Place, Rollback,
+};
 
 /// A damaged meta log waits this long for the help of other nodes.
 const MEND_TIME: Duration = Duration::from_secs(30);
@@ -138,12 +142,16 @@ pub(super) async fn open_replicas(
     }
     // Only now: without a meta log, a node that has an identity has lost it.
     identity_file.save(&identity)?;
+    let mut is_restored_alone = false;
     if let Some(rollback) = rollback {
         meta.suspect(rollback);
         if meta.group().is_alone() {
             meta.wait_for_safe_ids().await?;
-            let (env, dir) = (env.clone(), dir.clone());
-            blocking(move || stamp::renew(&env, &dir, None)).await;
+            is_restored_alone = rollback == Rollback::Restored;
+            if !is_restored_alone {
+                let (env, dir) = (env.clone(), dir.clone());
+                blocking(move || stamp::renew(&env, &dir, None)).await;
+            }
         }
     }
     let others = peers.clone().map(|peers| (peers, Arc::clone(&local_groups)));
@@ -179,7 +187,47 @@ pub(super) async fn open_replicas(
         );
     }
     replicas.room.hold(partitions);
+    if is_restored_alone {
+        finish_restore(&replicas).await;
+    }
     Ok((identity_file, replicas))
+}
+
+/// Stores where the partitions of a restored single node end, before anybody appends: an observer that keeps its cursor elsewhere
+/// may be further. Only then does the stamp forget the restore.
+async fn finish_restore(replicas: &Replicas) {
+    let mut ends = BTreeMap::<Place, Option<i64>>::new();
+    for (_, topic) in replicas.topics() {
+        for number in 0..topic.partitions {
+            let end = restored_end(replicas, (topic.id, number)).await;
+            ends.insert((topic.id, number), end);
+        }
+    }
+    let ends = replicas.meta.read(|state| topic_ends(state, |place| ends.get(&place).copied().flatten()));
+    let (env, dir) = (replicas.env.clone(), replicas.dir.clone());
+    blocking(move || {
+        let id = format!("{RESTORE_PREFIX}{:016x}", env.runtime.random());
+        // A full disk must not keep the node from starting.
+        if let Err(error) = save_ends(&env, &dir, &id, ends) {
+            tracing::warn!(%error, "the restored ends are not stored, so start observers before producers");
+        }
+        stamp::renew(&env, &dir, None);
+    })
+    .await;
+}
+
+/// `None` if the partition cannot be read.
+async fn restored_end(replicas: &Replicas, place: Place) -> Option<i64> {
+    if !replicas.partitions.has(place) {
+        return replicas.is_dormant(place).then_some(0);
+    }
+    let partition = loop {
+        match replicas.partitions.get(place.0, place.1).await {
+            Err(PartitionFault::Opening) => {}
+            opened => break opened.ok()?,
+        }
+    };
+    blocking(move || partition.group().final_state().ok().map(|state| state.next_offset())).await
 }
 
 /// Opens the meta log. A damaged one waits for the help of other nodes.

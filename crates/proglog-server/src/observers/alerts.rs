@@ -269,7 +269,7 @@ impl LogObserver for Alerting {
             progress.save(&self.state())?;
         }
         while let Some((id, alert)) = self.state.waiting.pop_front() {
-            self.delivery.send(&id, &alert.to_string())?;
+            self.delivery.send(&id, &alert.to_string(), progress)?;
             progress.save(&self.state())?;
         }
         Ok(())

@@ -122,7 +122,9 @@ impl Copying {
 
     /// The offsets before which it has all that it will get. A replay does not bring those records again.
     fn offsets_in(&self, cursor: &Cursor) -> &[i64] {
-        if self.kept.cluster_id == cursor.cluster_id { &self.kept.offsets } else { &[] }
+        let has_same_records =
+            self.kept.cluster_id == cursor.cluster_id && self.kept.restores.is_superset(&cursor.restores);
+        if has_same_records { &self.kept.offsets } else { &[] }
     }
 
     /// A replay gives the cursor the topic of the present, whichever the backup is of.
@@ -188,6 +190,10 @@ impl LogObserver for Copying {
             self.kept = end.cursor;
         }
         Ok(())
+    }
+
+    fn needs_tombstones(&self) -> bool {
+        true
     }
 
     fn cursor(&self) -> Option<Cursor> {

@@ -8,7 +8,11 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::runtime::{Builder, Runtime};
 
-use super::progress::ObserverError;
+use super::progress::{ObserverError, Progress};
+
+/// A running command is looked at more and more seldom, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 pub(super) enum Delivery {
     Log,
@@ -38,7 +42,7 @@ impl Delivery {
     }
 
     /// Returns when the receiver has the alert, which is JSON.
-    pub(super) fn send(&self, id: &str, alert: &str) -> Result<(), ObserverError> {
+    pub(super) fn send(&self, id: &str, alert: &str, progress: &Progress) -> Result<(), ObserverError> {
         match self {
             Delivery::Log => {
                 tracing::warn!(id, alert, "an alert");
@@ -61,7 +65,7 @@ impl Delivery {
                     .into()),
                 }
             }
-            Delivery::Command { words, patience } => run(words, alert, *patience)
+            Delivery::Command { words, patience } => run(words, alert, *patience, progress)
                 .map_err(|error| format!("{} does not take alert {id}: {error}", words[0]).into()),
         }
     }
@@ -71,21 +75,28 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
-fn run(words: &[String], alert: &str, patience: Duration) -> Result<(), ObserverError> {
+fn run(words: &[String], alert: &str, patience: Duration, progress: &Progress) -> Result<(), ObserverError> {
+    if progress.is_out_of_time() {
+        return Err("its observer was stopped".into());
+    }
     let mut command = Command::new(&words[0]);
     let mut child =
         command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0).spawn()?;
     // An alert fits into a pipe. The command need not read it.
     let _unread = child.stdin.take().map(|mut input| input.write_all(format!("{alert}\n").as_bytes()));
     let begun = Instant::now();
-    while begun.elapsed() < patience {
+    let reason = loop {
         match child.try_wait()? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(format!("it has ended with {status}").into()),
-            None => std::thread::sleep(Duration::from_millis(2).max(begun.elapsed() / 16)),
+            None if begun.elapsed() >= patience => break format!("it was killed after {patience:?}"),
+            None if progress.is_out_of_time() => {
+                break "it was killed, since its observer was stopped".to_string();
+            }
+            None => std::thread::sleep((begun.elapsed() / 16).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
-    }
+    };
     kill_process_group(Pid::from_child(&child), Signal::KILL)?;
     child.wait()?;
-    Err(format!("it was killed after {patience:?}").into())
+    Err(reason.into())
 }

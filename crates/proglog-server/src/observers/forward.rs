@@ -137,6 +137,10 @@ impl LogObserver for Forwarding {
         })?)
     }
 
+    fn needs_tombstones(&self) -> bool {
+        true
+    }
+
     fn flush(&mut self, _: &mut Progress) -> Result<(), ObserverError> {
         Ok(self.producer.as_mut().map_or(Ok(()), |producer| self.runtime.block_on(producer.flush()))?)
     }

@@ -1,18 +1,18 @@
 //! One life of an observer: from its saved state until it fails or is stopped.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
-use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends};
+use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_restores};
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::Batches;
 
 use super::freshness::Freshness;
-use super::progress::{Cursor, ObserverError, Post, Progress};
+use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
 use super::source;
+use super::tombstones::{Milestone, is_late};
 use crate::filter::Candidate;
 
 /// An observer at the end of its topic looks this often, or less often for over 100 partitions. Were it woken for each batch, producers would pay for that.
@@ -71,6 +71,12 @@ pub trait LogObserver {
         None
     }
 
+    /// Whether it keeps a copy in which a missed tombstone leaves a deleted key. If it lags that far on a compacted topic, it goes on,
+    /// but counts as failing until it is replayed or begins anew.
+    fn needs_tombstones(&self) -> bool {
+        false
+    }
+
     /// Hears that its topic is gone, and that the records that follow are of a new one with the same name.
     fn change_topic(&mut self) -> Result<(), ObserverError> {
         Ok(())
@@ -90,10 +96,9 @@ pub trait LogObserver {
 /// Makes an observer from a state.
 pub(super) type Make = dyn Fn(&[u8]) -> Result<Box<dyn LogObserver>, ObserverError> + Send + Sync;
 
-struct Life<'a> {
+struct Life {
     observer: Box<dyn LogObserver>,
     progress: Progress,
-    is_stopping: &'a AtomicBool,
     save_at: Instant,
     /// Records that it was shown.
     shown: u64,
@@ -102,6 +107,9 @@ struct Life<'a> {
     freshness: Freshness,
     /// It has read all that the nearest replicas have. Their leaders may have more.
     is_idle: bool,
+    /// Those of the node, once they are read.
+    restores: Option<Vec<String>>,
+    milestone: Milestone,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -109,7 +117,7 @@ pub(super) fn live(
     post: Arc<Post>,
     life: u64,
     make: &Make,
-    is_stopping: &AtomicBool,
+    stop_asked: Arc<OnceLock<Instant>>,
 ) -> Result<(), ObserverError> {
     let (mut now, state) = post.load(life)?;
     let observer = make(&state)?;
@@ -119,25 +127,33 @@ pub(super) fn live(
         _ => {}
     }
     let is_careful = post.seen().failure.is_some();
-    let progress =
-        Progress { post, life, now, confirmed_ms: None, wants_check: false, rewound_to: Vec::new() };
+    let progress = Progress {
+        post,
+        life,
+        stop_asked,
+        now,
+        confirmed_ms: None,
+        wants_check: false,
+        rewound_to: Vec::new(),
+    };
     Life {
         observer,
         progress,
-        is_stopping,
         save_at: Instant::now(),
         shown: 0,
         is_careful,
         freshness: Freshness::default(),
         is_idle: false,
+        restores: None,
+        milestone: Milestone::default(),
     }
     .run()
 }
 
-impl Life<'_> {
+impl Life {
     fn run(mut self) -> Result<(), ObserverError> {
         let mut has_started = false;
-        while !self.is_stopping.load(Ordering::Relaxed) {
+        while !self.progress.is_stopping() {
             let observed = self.progress.cursor().clone();
             let mut obstacle = None;
             match self.follow_topic()? {
@@ -220,6 +236,9 @@ impl Life<'_> {
             }
             Err(reason) => return Ok(Err(reason)),
         };
+        if let Err(reason) = self.follow_restores(&mut cursor) {
+            return Ok(Err(reason));
+        }
         let is_same_topic = cursor.topic_id == Some(topic.id);
         if !is_same_topic || cursor.cluster_id != identity.cluster_id {
             // A cluster that was rescued or recovered has the same records, but may lack the last ones.
@@ -248,12 +267,41 @@ impl Life<'_> {
                     self.observer.change_topic()?;
                 }
                 cursor.offsets = offsets;
+                self.milestone = Milestone::default();
+                self.progress.now.caught_up_ms = self.observer.needs_tombstones().then(|| post.node.now_ms());
+                self.progress.now.missed_tombstones = false;
             }
             (cursor.cluster_id, cursor.topic_id) = (identity.cluster_id.clone(), Some(topic.id));
         }
         cursor.offsets.resize(topic.partitions as usize, 0);
         self.progress.now.cursor = cursor;
         Ok(Ok(topic))
+    }
+
+    /// Lowers a cursor to where the partitions ended at each restore of the node that it does not allow for.
+    fn follow_restores(&mut self, cursor: &mut Cursor) -> Result<(), String> {
+        let (env, dir) = (self.progress.post.node.env(), self.progress.post.node.dir());
+        let restores = match &mut self.restores {
+            Some(restores) => restores,
+            none => none.insert(stored_restores(env, dir)?),
+        };
+        let unknown: Vec<String> =
+            restores.iter().filter(|id| !cursor.restores.contains(*id)).cloned().collect();
+        if let Some(topic_id) = cursor.topic_id.filter(|_| !unknown.is_empty()) {
+            let before = cursor.offsets.clone();
+            clamp_to_former_ends(env, dir, &unknown, topic_id, &mut cursor.offsets)?;
+            if cursor.offsets != before {
+                let (observer, after) = (self.progress.name(), &cursor.offsets);
+                tracing::warn!(
+                    observer,
+                    ?before,
+                    ?after,
+                    "rewound a cursor to the ends of the restored partitions"
+                );
+            }
+        }
+        cursor.restores.extend(unknown);
+        Ok(())
     }
 
     /// Gives each partition a turn. One that cannot be read holds up no other.
@@ -263,9 +311,18 @@ impl Life<'_> {
         // First, so that the ends are no older than the check.
         let confirmed_ms = self.freshness.poll(&self.progress.post, &topic, wants_check);
         *obstacle = self.freshness.error();
+        let (asked_ms, retention_ms) = (self.progress.now_ms(), topic.settings.delete_retention_ms());
+        let needs_tombstones = self.observer.needs_tombstones();
+        let has_tombstones = needs_tombstones && topic.settings.compacts();
         let all_ends = self.ask(|node| source::ends(node, topic.id, topic.partitions))?;
         self.rewind_if_restored(topic, &all_ends)?;
-        for (partition, ends) in all_ends.into_iter().enumerate() {
+        for (partition, ends) in all_ends.iter().cloned().enumerate() {
+            // Before the first record of a partition, it has no key that a tombstone could delete.
+            let next = self.progress.cursor().offsets[partition];
+            let has_keys = has_tombstones && next > 0;
+            if has_keys && ends.as_ref().is_ok_and(|(start, _)| *start > next) {
+                self.note_missed_tombstones();
+            }
             let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {
                 Ok((offset, end)) if offset >= end => continue,
                 Ok((offset, end)) => self
@@ -274,12 +331,19 @@ impl Life<'_> {
                 Err(reason) => Err(reason),
             };
             is_at_end &= match read {
-                Ok((batches, end)) => self.show(partition, &batches)? >= end,
+                Ok((batches, end)) => {
+                    let is_at_risk =
+                        has_keys && is_late(&self.progress.now, self.progress.now_ms(), retention_ms);
+                    self.show(partition, &batches, is_at_risk)? >= end
+                }
                 Err(reason) => {
                     *obstacle = Some(format!("partition {partition}: {reason}"));
                     false
                 }
             };
+        }
+        if needs_tombstones {
+            self.milestone.advance(&mut self.progress.now, asked_ms, &all_ends, retention_ms);
         }
         (self.is_idle, self.progress.confirmed_ms) = (is_at_end, confirmed_ms.filter(|_| is_at_end));
         Ok(())
@@ -320,8 +384,22 @@ impl Life<'_> {
         *offset
     }
 
-    /// Shows the records after the cursor. Returns the next offset.
-    fn show(&mut self, partition: usize, batches: &[u8]) -> Result<i64, ObserverError> {
+    fn note_missed_tombstones(&mut self) {
+        if !std::mem::replace(&mut self.progress.now.missed_tombstones, true) {
+            tracing::warn!(observer = self.progress.name(), "{MISSED_TOMBSTONES}");
+        }
+    }
+
+    /// Counts offsets whose records are gone.
+    fn pass_gap(&mut self, offsets: i64, is_at_risk: bool) {
+        self.progress.now.skipped += offsets.max(0) as u64;
+        if offsets > 0 && is_at_risk {
+            self.note_missed_tombstones();
+        }
+    }
+
+    /// Shows the records after the cursor. Returns the next offset. If it `is_at_risk`, gaps may have had tombstones that it needs.
+    fn show(&mut self, partition: usize, batches: &[u8], is_at_risk: bool) -> Result<i64, ObserverError> {
         let (mut next, mut decompressed) = (self.progress.cursor().offsets[partition], Vec::new());
         for batch in Batches::new(batches, usize::MAX) {
             let batch = batch?;
@@ -332,12 +410,12 @@ impl Life<'_> {
                 if offset < next {
                     continue;
                 }
-                if self.is_stopping.load(Ordering::Relaxed) {
+                if self.progress.is_stopping() {
                     return Ok(next);
                 }
                 let headers = record.headers.map(|header| (header.key, header.value)).collect();
                 let (key, value) = (record.key, record.value);
-                self.progress.now.skipped += (offset - next) as u64;
+                self.pass_gap(offset - next, is_at_risk);
                 self.show_one(&Candidate {
                     partition: partition as i32,
                     offset,
@@ -350,7 +428,7 @@ impl Life<'_> {
             }
             // Markers and aborted records are nothing that it has missed.
             if header.record_count > 0 || !header.is_of_transaction() {
-                self.progress.now.skipped += (header.next_offset() - next).max(0) as u64;
+                self.pass_gap(header.next_offset() - next, is_at_risk);
             }
             next = next.max(header.next_offset());
             self.progress.now.cursor.offsets[partition] = next;

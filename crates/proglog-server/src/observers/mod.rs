@@ -19,6 +19,7 @@ mod life;
 mod progress;
 mod publisher;
 mod source;
+mod tombstones;
 mod windows;
 
 pub use alerts::{Alerts, Rule};

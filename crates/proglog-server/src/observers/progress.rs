@@ -1,9 +1,10 @@
 //! Where an observer is, and the file that keeps this.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use lsfs::{FinalData, FinalDataOptions};
 use proglog_kafka::client::ProducerIdentity;
@@ -11,6 +12,12 @@ use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, ObserverState};
 use proglog_node::node::{Node, OBSERVERS_DIR};
 use serde::{Deserialize, Serialize};
+
+/// An observer has this long to finish its record and save its cursor.
+pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
+/// What the operator is told of an observer that may have missed tombstones.
+pub(super) const MISSED_TOMBSTONES: &str = "it has lagged so far that tombstones may have been removed before it read them. It goes on, \
+    but its copy may keep deleted keys: start a new backup, or empty the target and replay the observer";
 
 /// Why an observer cannot go on. It is started again after a pause.
 pub type ObserverError = Box<dyn std::error::Error + Send + Sync>;
@@ -49,6 +56,9 @@ pub struct Cursor {
     /// A cursor with fewer replays is out of date.
     pub(super) replays: u64,
     pub(super) offsets: Vec<i64>,
+    /// The restores of the node that the offsets allow for. After any other one, they may be those of lost records.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) restores: BTreeSet<String>,
 }
 
 impl Cursor {
@@ -87,6 +97,11 @@ pub(super) struct Saved {
     pub(super) cursor: Cursor,
     pub(super) observed: u64,
     pub(super) skipped: u64,
+    /// It has read all that its topic had at this time, or has begun then. It is kept up only if the observer needs tombstones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) caught_up_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) missed_tombstones: bool,
 }
 
 /// What others can see of an observer.
@@ -196,15 +211,17 @@ impl Post {
     /// All but its lag and its report.
     pub(super) fn info(&self) -> ObserverInfo {
         let Seen { saved, restarts, failure, obstacle, .. } = &*self.seen();
+        let failure =
+            failure.clone().or_else(|| saved.missed_tombstones.then(|| MISSED_TOMBSTONES.to_string()));
         ObserverInfo {
             name: self.name.clone(),
             topic: self.options.topic.clone(),
-            state: match (failure, obstacle) {
+            state: match (&failure, obstacle) {
                 (Some(_), _) => ObserverState::Failing,
                 (None, Some(_)) => ObserverState::Waiting,
                 (None, None) => ObserverState::Running,
             },
-            reason: failure.clone().or_else(|| obstacle.clone()),
+            reason: failure.or_else(|| obstacle.clone()),
             offsets: saved.cursor.offsets.clone(),
             lag: None,
             observed: saved.observed,
@@ -219,6 +236,8 @@ impl Post {
 pub struct Progress {
     pub(super) post: Arc<Post>,
     pub(super) life: u64,
+    /// When the observer was asked to stop.
+    pub(super) stop_asked: Arc<OnceLock<Instant>>,
     pub(super) now: Saved,
     /// At the end of the topic: the observer has seen all records that were committed before this time.
     pub(super) confirmed_ms: Option<i64>,
@@ -274,6 +293,16 @@ impl Progress {
     pub(super) fn last_producer(&self) -> Result<MutexGuard<'_, Option<LastProducer>>, ObserverError> {
         let last = self.post.last_producer.lock().unwrap_or_else(PoisonError::into_inner);
         self.step().map(|()| last)
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stop_asked.get().is_some()
+    }
+
+    /// Whether what the observer has started must end now: soon nobody waits for its thread, or another life has begun.
+    pub(super) fn is_out_of_time(&self) -> bool {
+        self.stop_asked.get().is_some_and(|asked| asked.elapsed() >= STOP_TIME / 2)
+            || self.post.check_life(self.life).is_err()
     }
 
     /// Shows that the observer gets on. Fails if another life has begun.

@@ -3,28 +3,26 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, ObserverState};
-use proglog_node::node::{Node, PartitionFault};
+use proglog_node::node::{Node, PartitionFault, stored_restores};
 use proglog_wire::threads::blocking;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::life::{LogObserver, Make, live};
-use super::progress::{Cursor, ObserverError, ObserverOptions, Post, Saved};
+use super::progress::{Cursor, ObserverError, ObserverOptions, Post, STOP_TIME, Saved};
 use super::source;
 
 /// The pause before a new life doubles with each failure in a row.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// An observer has this long to finish its record and save its cursor.
-const STOP_TIME: Duration = Duration::from_secs(3);
 /// A thread that hangs cannot be ended. So many may hang for one observer, and then no other is started.
 const THREADS_MAX: usize = 4;
 /// Without the ends of a topic after this time, the lag is not known.
@@ -82,7 +80,7 @@ struct Watcher {
 
 #[derive(Default)]
 struct Stop {
-    is_asked: AtomicBool,
+    asked: Arc<OnceLock<Instant>>,
     /// Ends a pause.
     wake: Notify,
 }
@@ -171,12 +169,14 @@ impl LogEventPublisher {
             let (cluster_id, topic_id) = (node.identity().cluster_id.clone(), Some(topic.id));
             let offsets = source::offsets_of(node, topic, from).await?;
             watcher.take().ok_or("it was stopped")?.stop().await;
-            let saved = blocking(move || {
+            let saved = blocking(move || -> Result<(), ObserverError> {
                 let life = post.next_life();
                 let replays = post.load(life).map_or(0, |(saved, _)| saved.cursor.replays) + 1;
+                let restores = stored_restores(post.node.env(), post.node.dir())?.into_iter().collect();
                 let saved = Saved {
                     topic: name,
-                    cursor: Cursor { cluster_id, topic_id, replays, offsets },
+                    cursor: Cursor { cluster_id, topic_id, replays, offsets, restores },
+                    caught_up_ms: Some(post.node.now_ms()),
                     ..Saved::default()
                 };
                 post.save(life, &saved, &[])?;
@@ -273,7 +273,7 @@ impl Observer {
 
 impl Watcher {
     async fn stop(mut self) {
-        self.stop.is_asked.store(true, Ordering::Relaxed);
+        self.stop.asked.get_or_init(Instant::now);
         self.stop.wake.notify_one();
         if timeout(STOP_TIME, &mut self.task).await.is_err() {
             tracing::warn!(
@@ -296,12 +296,16 @@ impl Drop for Watcher {
 
 async fn watch(post: Arc<Post>, make: Arc<Make>, threads: Arc<Semaphore>, stop: Arc<Stop>) {
     let mut pause = PAUSE_MIN;
-    while !stop.is_asked.load(Ordering::Relaxed) {
+    while stop.asked.get().is_none() {
         let lived = match Arc::clone(&threads).try_acquire_owned() {
             Ok(thread) => one_life(&post, Arc::clone(&make), thread, Arc::clone(&stop)).await,
             Err(_) => Err(format!("{THREADS_MAX} of its threads hang; it goes on when one of them returns")),
         };
         let Err(reason) = lived else { return };
+        if stop.asked.get().is_some() {
+            tracing::warn!(observer = post.name, reason, "an observer has failed while it was stopping");
+            return;
+        }
         post.next_life();
         let before = {
             let mut seen = post.seen();
@@ -326,7 +330,7 @@ async fn one_life(
     let ((sender, mut ended), life, its_post) = (oneshot::channel(), post.next_life(), Arc::clone(post));
     let run = move || {
         let lived = catch_unwind(AssertUnwindSafe(|| {
-            live(its_post, life, &*make, &stop.is_asked).map_err(|error| error.to_string())
+            live(its_post, life, &*make, Arc::clone(&stop.asked)).map_err(|error| error.to_string())
         }));
         drop(thread);
         let _given_up = sender.send(lived.unwrap_or_else(|panic| {

@@ -578,7 +578,7 @@ fn wrong_observers_are_refused_before_the_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restore() {
-    for is_rescued in [true, false] {
+    for (is_rescued, is_observer_first) in [(true, false), (false, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
         let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
         let observe = |running: &Running| {
@@ -612,9 +612,10 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
             pipe(&["cluster", "rescue", old.to_str().unwrap(), "--yes"], b"");
         }
         let running = Running::start(&old).await;
-        // After a rescue, it does not matter that producers come before the observer.
-        if is_rescued {
+        if !is_observer_first {
             produce(&running.address(), 20..50).await;
+        }
+        if is_rescued {
             let committed = |group: &str| {
                 running.node.meta().read(|state| state.group(group).map(|it| it.offsets[&(topic, 0)].clone()))
             };
@@ -622,12 +623,126 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
             assert_eq!(committed("slow"), Some(at(5, 1)));
         }
         let publisher = observe(&running);
-        if !is_rescued {
+        if is_observer_first {
             is(&publisher, "backup", |info| info.offsets == [10]).await;
             produce(&running.address(), 20..50).await;
         }
         is(&publisher, "backup", |info| info.offsets == [40] && info.report["records"] == 50).await;
+        // Its cursor is rewound only once, even if the node forgets the observer.
+        publisher.remove("backup").await.unwrap();
+        produce(&running.address(), 50..55).await;
+        let publisher = observe(&running);
+        is(&publisher, "backup", |info| info.offsets == [45] && info.report["records"] == 55).await;
         publisher.stop().await;
         running.stop().await;
     }
+}
+
+#[test]
+fn a_backup_that_may_have_missed_a_tombstone_goes_on_with_an_alarm() {
+    let config = "observers.safe = { kind = 'backup', topic = 'state', dir = 'backup' }";
+    for (retention, keys, is_missed) in [("0", "b\nc\n", true), ("86400000", "b\na\nc\n", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let serve_with = |config: &str| {
+            fs::write(dir.path().join("config.toml"), config).unwrap();
+            serve(dir.path())
+        };
+        let serving = serve_with(config);
+        let compacted = "-c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
+        serving.call(&format!("topic create state {compacted} -c delete.retention.ms={retention}"), "");
+        serving.call("produce state -K :", "a:1\nb:1\n");
+        wait("the backup", || describe(&serving, "safe").offsets == [2]);
+        assert_eq!(describe(&serving, "safe").state, ObserverState::Running);
+        serving.stop();
+
+        let serving = serve_with("");
+        serving.call("produce state -K : -Z", "a:\nc:1\nc:2\n");
+        wait("the compaction", || serving.call("consume state --format {key}\\n", "") == keys);
+        serving.stop();
+
+        // The alarm outlasts a restart.
+        for _ in 0..2 {
+            let serving = serve_with(config);
+            wait("the rest", || describe(&serving, "safe").offsets == [5]);
+            let safe = describe(&serving, "safe");
+            assert!(safe.skipped > 0 && (safe.state == ObserverState::Failing) == is_missed, "{safe:?}");
+            assert_eq!(safe.reason.is_some_and(|reason| reason.contains("tombstones")), is_missed);
+            serving.stop();
+        }
+
+        let serving = serve_with(config);
+        serving.call("topic alter state -c delete.retention.ms=86400000", "");
+        fs::rename(dir.path().join("backup"), dir.path().join("moved")).unwrap();
+        wait("a new backup without an alarm", || {
+            let safe = describe(&serving, "safe");
+            safe.restarts > 0
+                && safe.state == ObserverState::Running
+                && safe.report["records"] == keys.lines().count()
+        });
+    }
+}
+
+#[test]
+fn a_stop_kills_the_command_of_an_alert_and_the_next_start_sends_it_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = r#"[observers.pager]
+        kind = "alerts"
+        topic = "default"
+        command = ["sh", "-c", "test -e pid || { echo $$ > pid; exec sleep 300; }; cat >> alerts"]
+        timeout = "5m"
+        patience = "10m"
+        rules = [{ name = "any" }]"#;
+    fs::write(dir.path().join("config.toml"), config).unwrap();
+    let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
+    let serving = serve(dir.path());
+    serving.call("produce", "one\n");
+    wait("the command", || read("pid").ends_with('\n'));
+    let pid = rustix::process::Pid::from_raw(read("pid").trim().parse().unwrap()).unwrap();
+    assert_eq!(serving.stop(), Some(0));
+    wait("its end", || rustix::process::test_kill_process(pid).is_err());
+    let _serving = serve(dir.path());
+    wait("the alert", || read("alerts").contains("pager/any/"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_records_leave_markers_and_aborted_records_out() {
+    struct First(Option<i64>);
+    impl LogObserver for First {
+        fn observe(&mut self, record: &Candidate<'_>, _: &mut Progress) -> Result<(), ObserverError> {
+            self.0.get_or_insert(record.offset);
+            Ok(())
+        }
+
+        fn report(&self) -> Value {
+            json!(self.0)
+        }
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path()).await;
+    running.node.create_topic(TOPIC, 1, Vec::new(), false).await.unwrap();
+    let partition = running.node.partition(TOPIC, 0).await.unwrap();
+    // Records at 0 to 2, aborted ones at 4 and 5, records at 7, 8 and 10, and an open transaction from 12 on.
+    let transactions = [(3, Some(true)), (2, Some(false)), (2, Some(true)), (1, Some(true)), (4, None)];
+    for (producer, (records, commits)) in (0..).zip(transactions) {
+        super::lag::transact(&partition, producer, records, commits).await;
+    }
+    drop(partition);
+    let publisher = LogEventPublisher::new(running.node.clone());
+    let client = Client::connect(&running.address()).await.unwrap();
+    for (count, first) in [(1_i64, 10_i64), (2, 8), (3, 7), (4, 2), (6, 0), (9, 0)] {
+        let mut consumer = client.consumer(TOPIC, Start::Last(count)).await.unwrap();
+        let mut records = Vec::new();
+        while records.is_empty() {
+            assert!(consumer.positions()[&0] < 12, "{count}");
+            records = consumer.fetch().await.unwrap().records().unwrap();
+        }
+        assert_eq!(records[0].offset, first, "{count}");
+        let (name, from) = (format!("last-{count}"), Start::Last(count));
+        let options = ObserverOptions { from, ..ObserverOptions::of(TOPIC) };
+        publisher.add(&name, options, |_| Ok(First(None))).unwrap();
+        is(&publisher, &name, |info| info.report == first).await;
+    }
+    publisher.stop().await;
+    running.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Where each partition ended when a cluster was rescued or recovered. New records reuse the offsets from there on.
+//! Where each partition ended when a cluster was rescued or recovered, or a single node restored. New records reuse the offsets from there on.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,11 +10,14 @@ use crate::meta::{MetaState, Place};
 use crate::node::layout::FORMER_ENDS_DIR;
 
 /// By topic id, the next offset of each partition. `None` where it is unknown.
-pub(super) type TopicEnds = BTreeMap<u32, Vec<Option<i64>>>;
-/// By the id of the former cluster.
+pub(in crate::node) type TopicEnds = BTreeMap<u32, Vec<Option<i64>>>;
+/// By the id of the former cluster, or of the restore.
 type FormerEnds = BTreeMap<String, TopicEnds>;
 
-pub(super) fn topic_ends(state: &MetaState, end_of: impl Fn(Place) -> Option<i64>) -> TopicEnds {
+/// A restore keeps the id of the cluster. Its own id is this and a random number, since one backup can be restored twice.
+pub(in crate::node) const RESTORE_PREFIX: &str = "restore-";
+
+pub(in crate::node) fn topic_ends(state: &MetaState, end_of: impl Fn(Place) -> Option<i64>) -> TopicEnds {
     let mut ends = TopicEnds::new();
     for (_, topic) in state.topics() {
         ends.insert(topic.id, (0..topic.partitions).map(|number| end_of((topic.id, number))).collect());
@@ -22,8 +25,13 @@ pub(super) fn topic_ends(state: &MetaState, end_of: impl Fn(Place) -> Option<i64
     ends
 }
 
-/// Adds the ends of one former cluster to those that are stored.
-pub(super) fn save_ends(env: &Env, dir: &Path, cluster_id: &str, ends: TopicEnds) -> lsfs::Result<()> {
+/// Adds the ends of one former cluster or restore to those that are stored.
+pub(in crate::node) fn save_ends(
+    env: &Env,
+    dir: &Path,
+    cluster_id: &str,
+    ends: TopicEnds,
+) -> lsfs::Result<()> {
     let dir = dir.join(FORMER_ENDS_DIR);
     let mut all = read(env, &dir).unwrap_or_else(|error| {
         tracing::warn!(dir = %dir.display(), %error, "the ends of earlier rescues are lost");
@@ -35,7 +43,7 @@ pub(super) fn save_ends(env: &Env, dir: &Path, cluster_id: &str, ends: TopicEnds
     file.close()
 }
 
-/// Lowers the offsets of a topic's partitions to the ends that are stored for these former clusters.
+/// Lowers the offsets of a topic's partitions to the ends that are stored for these former clusters or restores.
 ///
 /// # Errors
 /// If the ends are damaged.
@@ -46,13 +54,24 @@ pub fn clamp_to_former_ends(
     topic: u32,
     offsets: &mut [i64],
 ) -> Result<(), String> {
-    let dir = dir.join(FORMER_ENDS_DIR);
-    let all = read(env, &dir).map_err(|error| {
-        let dir = dir.display();
-        format!("cannot read where the rescued partitions ended: {error}; run `lsfs repair {dir}`, or remove that folder and replay the observer")
-    })?;
-    clamp(&all, cluster_ids, topic, offsets);
+    clamp(&read_for_observer(env, dir)?, cluster_ids, topic, offsets);
     Ok(())
+}
+
+/// The ids of the restores that the directory of a node has been through.
+///
+/// # Errors
+/// If the ends are damaged.
+pub fn stored_restores(env: &Env, dir: &Path) -> Result<Vec<String>, String> {
+    Ok(read_for_observer(env, dir)?.into_keys().filter(|id| id.starts_with(RESTORE_PREFIX)).collect())
+}
+
+fn read_for_observer(env: &Env, dir: &Path) -> Result<FormerEnds, String> {
+    let dir = dir.join(FORMER_ENDS_DIR);
+    read(env, &dir).map_err(|error| {
+        let dir = dir.display();
+        format!("cannot read where the rescued or restored partitions ended: {error}; run `lsfs repair {dir}`, or remove that folder and replay the observer")
+    })
 }
 
 fn clamp(all: &FormerEnds, cluster_ids: &[String], topic: u32, offsets: &mut [i64]) {
