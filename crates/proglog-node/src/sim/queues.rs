@@ -46,6 +46,8 @@ struct Ledger {
     finished_at: BTreeMap<Job, u64>,
     /// When which delivery was released.
     released_at: BTreeMap<Job, (u64, i16)>,
+    /// The node that workers stay away from.
+    avoided: Option<u64>,
 }
 
 impl Ledger {
@@ -85,7 +87,7 @@ fn places(node: &Node) -> Option<Vec<Place>> {
 }
 
 /// One connection of a worker, whether or not the node leads anything. It ends without a word.
-async fn work_shift(node: Arc<Node>, ledger: Arc<Mutex<Ledger>>, seed: u64) -> Option<()> {
+async fn work_shift(node: Arc<Node>, machine: u64, ledger: Arc<Mutex<Ledger>>, seed: u64) -> Option<()> {
     let (places, mut choices) = (places(&node)?, Choices::new(seed));
     let mut session = ShareSession::new(node.share_partitions(), GROUP, &seed.to_string());
     let (mut held, rounds) = (Vec::<(Job, i16, Acknowledgement)>::new(), 1 + choices.below(12));
@@ -104,7 +106,8 @@ async fn work_shift(node: Arc<Node>, ledger: Arc<Mutex<Ledger>>, seed: u64) -> O
             confirmed.for_each(|&(job, count, kind)| lock(&ledger).confirm(job, count, kind));
         }
         held.clear();
-        if round == rounds && choices.below(4) > 0 || session.prepare(&places).await.len() == places.len() {
+        let is_over = lock(&ledger).avoided == Some(machine) || round == rounds && choices.below(4) > 0;
+        if is_over || session.prepare(&places).await.len() == places.len() {
             break;
         }
         let Ok(turn) = timeout(Duration::from_millis(200), session.wait()).await else { continue };
@@ -134,9 +137,31 @@ async fn work_shift(node: Arc<Node>, ledger: Arc<Mutex<Ledger>>, seed: u64) -> O
 async fn work(world: Shared, ledger: Arc<Mutex<Ledger>>) {
     loop {
         let (seed, ledger) = (world.borrow_mut().choices.below(u64::MAX), Arc::clone(&ledger));
-        ask(&world, None, move |node| work_shift(node, ledger, seed)).await;
+        let machine = 1 + (seed >> 8) % world.borrow().machines.len() as u64;
+        ask(&world, Some(machine), move |node| work_shift(node, machine, ledger, seed)).await;
         sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Cuts a node off with a backlog, and fetches from it when the others have had time to finish that.
+async fn depose(world: Shared, ledger: Arc<Mutex<Ledger>>) {
+    let [pause, machine, time, seed] =
+        [2000, NODES, 3000, u64::MAX].map(|bound| world.borrow_mut().choices.below(bound));
+    let (machine, time) = (machine + 1, Duration::from_millis(500 + time));
+    sleep(Duration::from_millis(300 + pause)).await;
+    lock(&ledger).avoided = Some(machine);
+    sleep(Duration::from_millis(400)).await;
+    for other in &world.borrow().machines {
+        world.borrow().net.cut(machine, other.number);
+        world.borrow().net.cut(other.number, machine);
+    }
+    if seed.is_multiple_of(3) {
+        world.borrow_mut().machine(machine).stand_still(time);
+    }
+    sleep(time).await;
+    lock(&ledger).avoided = None;
+    ask(&world, Some(machine), move |node| work_shift(node, machine, ledger, seed)).await;
+    world.borrow().net.heal();
 }
 
 async fn produce(world: Shared, ledger: Arc<Mutex<Ledger>>, partition: u32, until: Instant) {
@@ -239,6 +264,7 @@ async fn live(world: Shared, seed: u64) -> u64 {
         (0..PARTITIONS as u32).map(|number| produce(Rc::clone(&world), Arc::clone(&ledger), number, end));
     let mut clients = Vec::from_iter(producers.map(spawn_local));
     clients.push(spawn_local(transfer(Rc::clone(&world), end)));
+    clients.push(spawn_local(depose(Rc::clone(&world), Arc::clone(&ledger))));
     if world.borrow().machines.len() as u64 > NODES {
         clients.push(spawn_local(replace(Rc::clone(&world))));
     }
