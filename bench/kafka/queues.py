@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Measures share groups on three nodes of lsfs and of Kafka, with Java's share consumer as it comes.
 
-    LSFS=target/release/lsfs bench/kafka/queues.py DIR
+    LSFS=target/release/lsfs bench/kafka/queues.py DIR --before OLD/lsfs
 
 Workers of one partition poll, and wait until their acceptance is confirmed. They first drain a backlog of records of
 256 bytes, and then follow a producer of 2,000 records a second, for the time from a send to its confirmed acceptance.
 It prints a line of JSON for each system and number of workers, with the medians of the rounds, and the time of a
-small synced write on the same disk. Run it alone.
+small synced write on the same disk. With --before, it also compares a plain consumer on both programs. Run it alone.
 """
 
 import argparse
@@ -17,14 +17,17 @@ import statistics
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
-from brokers import Brokers, java
-from race import SYSTEMS, create, output, producer, start, write_values
+from brokers import Brokers, java, started
+from goals import alternating, judge
+from race import SYSTEMS, catch_up, create, output, producer, start, write_values
 
 LOAD = str(Path(__file__).with_name("Queues.java"))
 BACKLOG = 1_000_000
 STEADY_RATE = 2000
+PLAIN_BACKLOG, PLAIN_ROUNDS = 5_000_000, 9
 
 
 def sync_ms(folder: Path) -> float:
@@ -46,10 +49,27 @@ def measure(cluster: Brokers, workers: int, seconds: int) -> dict[str, float]:
     return {"accepted_per_s": round(rate), "p50_ms": round(p50, 1), "p99_ms": round(p99, 1)}
 
 
+def plain_consumers(folder: Path, before: str) -> bool:
+    """Kafka's consumer reads the same backlog from a node of each program in turn."""
+    rows: dict[str, list[dict[str, float]]] = {"now": [], "before": []}
+    with ExitStack() as stack:
+        nodes = {program: stack.enter_context(started(program, folder)) for program in (os.environ["LSFS"], before)}
+        for node in nodes.values():
+            write_values(node.folder)
+            create(node, "plain", 1)
+            output(producer(node, "plain", PLAIN_BACKLOG, -1))
+        for name, program in alternating(os.environ["LSFS"], before, PLAIN_ROUNDS):
+            rows[name].append(catch_up(nodes[program], "plain", PLAIN_BACKLOG))
+    print(json.dumps(rows), file=sys.stderr)
+    now, earlier = (statistics.median(row["consumed_per_s"] for row in each) for each in rows.values())
+    return judge("records/s of a plain consumer at most 3 % below before", now, earlier, 0.97)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("folder", type=Path, help="a directory on the disk that is measured")
-    parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=["lsfs", "kafka"])
+    parser.add_argument("--systems", choices=SYSTEMS, nargs="*", default=["lsfs", "kafka"])
+    parser.add_argument("--before", metavar="PROGRAM", help="an earlier lsfs, built in the same way")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--warm-up", type=int, default=45, help="seconds of each load in which Kafka compiles")
     args = parser.parse_args()
@@ -72,6 +92,8 @@ def main() -> None:
         finally:
             cluster.stop()
         shutil.rmtree(cluster.folder)
+    if args.before and not plain_consumers(args.folder, args.before):
+        sys.exit(1)
 
 
 if __name__ == "__main__":
