@@ -88,7 +88,7 @@ pub struct TopicSummary {
     pub name: String,
     /// How many partitions it has.
     pub partitions: u32,
-    /// Records that can be read. Without `usage=true`, all offsets count, also those of markers and of compacted records.
+    /// Records that can be read.
     pub records: u64,
     /// What its logs take on the disk.
     pub stored_bytes: u64,

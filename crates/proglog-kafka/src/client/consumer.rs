@@ -3,7 +3,6 @@
 mod cursor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +13,11 @@ use tokio::time::{Instant, timeout};
 
 use super::aborted::without_aborted;
 use super::connection::{Asked, Connection};
-use super::last_records::LastRecords;
 use super::member::{Member, Offsets};
 use super::{Client, ClientError, LOOK_EVERY, Leaders, PATIENCE, RETRY_AFTER, TOLD_AFTER};
 use crate::protocol::ErrorCode;
 use crate::protocol::records::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, READ_COMMITTED,
+    FetchRequest, FetchResponse, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, READ_COMMITTED,
 };
 use cursor::TopicCursor;
 
@@ -28,8 +25,6 @@ use cursor::TopicCursor;
 const WAIT_MS: i32 = 500;
 /// What one answer has at most.
 const ANSWER_BYTES: i32 = 8 << 20;
-/// And one whose records are only counted.
-const COUNTED_BYTES: i32 = 1 << 20;
 /// How often a consumer looks for a topic that it waits for.
 const LOOK_FOR_TOPIC_EVERY: Duration = Duration::from_millis(500);
 /// What follows when a group does not take how far a member has read.
@@ -141,24 +136,6 @@ impl Fetched {
             take(batch?.header());
         }
         Ok(())
-    }
-
-    /// How many of its records are in a range, and where the range goes on after these batches.
-    #[doc(hidden)]
-    pub fn count_in(&self, range: Range<i64>) -> Result<(i64, i64), ClientError> {
-        let (mut records, mut next, mut has_gaps) = (0_i64, range.start, false);
-        self.each_header(|header| {
-            next = next.max(header.next_offset());
-            if !header.control && header.record_count > 0 {
-                has_gaps |= i64::from(header.record_count) < header.next_offset() - header.base_offset;
-                records += (header.next_offset().min(range.end) - header.base_offset.max(range.start)).max(0);
-            }
-        })?;
-        if has_gaps {
-            records = 0;
-            self.each(|record| records += i64::from(range.contains(&record.offset)))?;
-        }
-        Ok((records, next))
     }
 
     /// Hands each record over.
@@ -360,8 +337,7 @@ impl Consumer {
     }
 
     /// Where reading a partition begins.
-    async fn find(&self, cursor: &TopicCursor, partition: i32, start: Start) -> Result<i64, ClientError> {
-        let topic = cursor.name.as_str();
+    async fn find(&self, topic: &str, partition: i32, start: Start) -> Result<i64, ClientError> {
         Ok(match start {
             // A partition that has no such offset begins as near to it as it can.
             Start::Offset(offset) => {
@@ -384,14 +360,7 @@ impl Consumer {
             Start::Last(count) => {
                 let (first, end) =
                     (self.look_up(topic, partition, -2).await?, self.look_up(topic, partition, -1).await?);
-                match self.find_last(cursor, partition, first..end.max(first), count).await {
-                    // Reading reports the damage. And a trim needs no right to read.
-                    Err(error) if error.is_corruption() || !error.is_passing() => {
-                        tracing::warn!(%error, "the last {count} offsets are taken, which may have fewer records");
-                        first.max(end.saturating_sub(count))
-                    }
-                    found => found?,
-                }
+                first.max(end.saturating_sub(count))
             }
             Start::Time(time) => match self.look_up(topic, partition, time.max(0)).await? {
                 // Nothing is as new as that yet.
@@ -399,73 +368,6 @@ impl Consumer {
                 offset => offset,
             },
         })
-    }
-
-    /// Where the last `count` records among these offsets begin. It reads them for that.
-    async fn find_last(
-        &self,
-        topic: &TopicCursor,
-        partition: i32,
-        offsets: Range<i64>,
-        count: i64,
-    ) -> Result<i64, ClientError> {
-        let mut search = LastRecords::new(offsets, count);
-        while let Some(mut range) = search.question() {
-            let (mut records, mut moved_at) = (0, Instant::now());
-            while !range.is_empty() {
-                let fetched = self.fetch_at(topic, partition, range.start).await?;
-                let (more, next) = fetched.count_in(range.clone())?;
-                if next > range.start {
-                    (records, range.start, moved_at) = (records + more, next, Instant::now());
-                } else if moved_at.elapsed() > self.patience {
-                    let what = format!("{} partition {partition}", topic.name);
-                    return Err(ClientError::refused(what, ErrorCode::REQUEST_TIMED_OUT.0, None));
-                }
-            }
-            search.answer(records);
-        }
-        Ok(search.offset())
-    }
-
-    /// One fetch that moves no position. It has no batches if a quota or the object store holds them up.
-    async fn fetch_at(
-        &self,
-        topic: &TopicCursor,
-        partition: i32,
-        offset: i64,
-    ) -> Result<Fetched, ClientError> {
-        let wanted = FetchPartition {
-            partition,
-            fetch_offset: offset,
-            partition_max_bytes: COUNTED_BYTES,
-            ..FetchPartition::default()
-        };
-        let wanted = FetchTopic {
-            topic: topic.name.clone(),
-            topic_id: topic.id.unwrap_or(0),
-            partitions: vec![wanted],
-        };
-        let request = FetchRequest { topics: vec![wanted], ..fetch_request(&[], -1) };
-        // Damage stays, so it is not asked for again.
-        let refusal = |response: &FetchResponse| {
-            let mut codes =
-                response.responses.iter().flat_map(|topic| &topic.partitions).map(|data| data.error_code);
-            codes.find(|code| *code != ErrorCode::CORRUPT_MESSAGE.0).unwrap_or(0)
-        };
-        let response = self.client.ask_leader((topic.name.as_str(), partition), &request, refusal).await?;
-        let Some(data) = response.responses.into_iter().flat_map(|topic| topic.partitions).next() else {
-            return Ok(Fetched::default());
-        };
-        if data.error_code != ErrorCode::NONE.0 {
-            return Err(ClientError::refused(
-                format!("{} partition {partition}", topic.name),
-                data.error_code,
-                None,
-            ));
-        }
-        let batches =
-            without_aborted(data.records.unwrap_or_default(), data.aborted_transactions.unwrap_or_default());
-        Ok(Fetched::of(partition, offset, batches))
     }
 
     /// The offsets after the last records at this moment, by partition.
@@ -768,7 +670,7 @@ impl Consumer {
             let (&partition, &offset) = topic.assigned.first_key_value().expect("it is not empty");
             // What the group has committed may be deleted by now.
             let start = if offset < 0 { topic.start } else { Start::Offset(offset) };
-            let position = self.find(topic, partition, start).await?;
+            let position = self.find(&topic.name, partition, start).await?;
             self.topics[index].assigned.remove(&partition);
             self.topics[index].positions.insert(partition, position);
         }

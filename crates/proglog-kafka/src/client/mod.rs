@@ -27,7 +27,6 @@
 mod aborted;
 mod connection;
 mod consumer;
-mod last_records;
 mod member;
 mod producer;
 mod security;
@@ -53,8 +52,6 @@ use crate::token_source::TokenSource;
 use connection::Connection;
 
 pub use consumer::{Consumer, Fetched, FetchedRecord};
-#[doc(hidden)]
-pub use last_records::LastRecords;
 #[doc(hidden)]
 pub use producer::ProducerIdentity;
 #[doc(hidden)]

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proglog_kafka::client::{LastRecords, Start};
+use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
-use proglog_node::node::{ENDS_AT_ONCE, Glance, LAG_REQUEST_TIME, Node, PartitionFault, Reader};
+use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault, Reader};
 
 /// So much of one partition is read before the next one has its turn.
 const READ_BYTES: usize = 1 << 20;
@@ -53,15 +53,7 @@ pub(super) async fn offsets_of(node: Arc<Node>, topic: Topic, start: Start) -> R
             Start::Beginning => known.start_offset,
             Start::End => known.next_offset,
             Start::Offset(offset) => offset,
-            Start::Last(count) => {
-                let mut search = LastRecords::new(known.start_offset..known.next_offset, count);
-                while let Some(range) = search.question() {
-                    let records =
-                        node.admin().count_records(topic.id, vec![(number, range)], LAG_REQUEST_TIME).await;
-                    search.answer(records as i64);
-                }
-                search.offset()
-            }
+            Start::Last(count) => known.next_offset.saturating_sub(count),
             Start::Time(time_ms) => {
                 node.router().wait_for_replica((topic.id, number), known.next_offset).await?;
                 node.admin().glance((topic.id, number), Glance::OffsetAt { time_ms }).await?

@@ -1,11 +1,10 @@
 //! `proglog consume --from-store`: reads a topic from the store, without any node.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use anyhow::bail;
-use proglog_kafka::client::{Fetched, LastRecords, Start};
+use proglog_kafka::client::{Fetched, Start};
 use proglog_partition::partition::find_stored_time;
 use proglog_partition::tier::{Ends, Folder, StoreOptions, Tier};
 
@@ -14,22 +13,6 @@ use super::start::{StartArg, clamps_offsets};
 
 /// What is read at a time.
 const READ_BYTES: usize = 4 << 20;
-
-/// Where the last `count` records among these offsets begin.
-async fn find_last(folder: &Folder, version: u64, offsets: Range<i64>, count: i64) -> anyhow::Result<i64> {
-    let mut search = LastRecords::new(offsets, count);
-    while let Some(mut range) = search.question() {
-        let mut records = 0;
-        while !range.is_empty() {
-            let batches = folder.fetch(version, range.clone(), READ_BYTES, READ_BYTES).await?;
-            let (more, next) = Fetched::of(0, range.start, batches).count_in(range.clone())?;
-            assert!(next > range.start, "a fetch from the store has a batch that ends after its offset");
-            (records, range.start) = (records + more, next);
-        }
-        search.answer(records);
-    }
-    Ok(search.offset())
-}
 
 /// Reads the partitions of a topic in turn.
 pub(super) struct StoreConsumer {
@@ -99,7 +82,7 @@ impl StoreConsumer {
                 (Some((_, next, _)), _) | (None, Start::Offset(next)) => next,
                 (None, Start::Beginning) => first,
                 (None, Start::End) => end,
-                (None, Start::Last(count)) => find_last(&folder, self.version, first..end, count).await?,
+                (None, Start::Last(count)) => end.saturating_sub(count),
                 (None, Start::Time(_)) if first == end => end,
                 (None, Start::Time(time)) => find_stored_time(&folder, self.version, first..end, time)
                     .await?

@@ -60,48 +60,6 @@ fn compaction_is_counted_and_nobody_writes_without_a_key() {
 }
 
 #[test]
-fn the_last_records_and_the_count_of_a_topic_leave_gaps_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let serving = Serving::start(dir.path(), 0);
-    let all = compact(&serving, ["gzip", "snappy", "lz4", "zstd"]);
-    let offsets: Vec<&str> = all.lines().map(|line| line.split(' ').next().unwrap()).collect();
-    let last = |count: usize| offsets[offsets.len().saturating_sub(count)..].to_vec();
-    for count in [1, 3, 21, 150, 389, 390, 500] {
-        let read = serving.call(&format!("consume state --from -{count} --format {{offset}}\\n"), "");
-        assert_eq!(Vec::from_iter(read.lines()), last(count), "{count}");
-    }
-    wait("a count without the gaps", || {
-        let listed: serde_json::Value = serde_json::from_str(&serving.call("topic list --json", "")).unwrap();
-        let mut topics = listed["topics"].as_array().unwrap().iter();
-        topics.any(|topic| topic["name"] == "state" && topic["records"] == offsets.len())
-    });
-    serving.call("topic alter state -c cleanup.policy=delete", "");
-    serving.call("topic trim state --before -30", "");
-    assert_eq!(Vec::from_iter(serving.call("consume state --format {offset}\\n", "").lines()), last(30));
-}
-
-#[test]
-fn the_last_records_in_the_object_store_leave_gaps_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let (data, store) = (dir.path().join("data"), dir.path().join("store"));
-    std::fs::create_dir(&store).unwrap();
-    let (data, store) = (data.to_str().unwrap(), store.to_str().unwrap());
-    let serving =
-        Serving::spawn(&mut proglog(&["serve", "--data-dir", data, "--store", store, "--rpc-port", "0"]));
-    let compacted = "-c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
-    serving.call(
-        &format!("topic create t {compacted} -c remote.storage.enable=true -c remote.storage.delay.ms=0"),
-        "",
-    );
-    serving.call("produce t -K :", "a:1\nb:2\nc:3\nc:4\nc:5\n");
-    let stored = |from: &str| {
-        text(&proglog(&["consume", "t", "--from-store", store, "--from", from]).output().unwrap().stdout)
-    };
-    wait("the compacted files", || stored("beginning") == "1\n2\n5\n");
-    assert_eq!(stored("-2"), "2\n5\n");
-}
-
-#[test]
 #[ignore = "interop"]
 fn kcat_reads_over_gaps() {
     if !has_programs(&["kcat"]) {

@@ -14,7 +14,6 @@ mod offsets_topic;
 mod quorum;
 mod readiness;
 pub(super) mod reassigning;
-mod record_counts;
 mod report;
 pub(super) mod reviving;
 mod share_usage;

@@ -31,7 +31,7 @@ use proglog_node::api::{
     RemoveNode, ReplicaReport, TopicChange, TopicDescription, TopicSummary, Topics, Transfer, Trim, Trimmed,
 };
 use proglog_node::meta::{AccessRefused, MetaError, MetaState, Refused, SETTINGS, Topic};
-use proglog_node::node::{ENDS_AT_ONCE, LAG_REQUEST_TIME, PartitionFault, TopicFault, info};
+use proglog_node::node::{ENDS_AT_ONCE, PartitionFault, TopicFault, info};
 
 use super::budget::{Budget, Taken};
 use super::context::{Context, ToldAddress};
@@ -351,23 +351,12 @@ async fn topics(
 ) -> Json<Topics> {
     let ((total, wanted), mut topics) =
         (page.of(topics_for(&context, &caller), |(name, _)| name, usize::MAX), Vec::new());
-    let deadline = tokio::time::Instant::now() + LAG_REQUEST_TIME;
     for (name, topic) in wanted {
         let partitions = partitions(&context, &name, &topic, &Page::default()).await;
-        let (mut records, mut ranges) = (0_u64, Vec::new());
-        for info in &partitions {
-            if details.usage && info.fault.is_none() {
-                ranges.push((info.partition, info.start_offset..info.next_offset));
-            } else {
-                records += (info.next_offset - info.start_offset) as u64;
-            }
-        }
-        let time = deadline.saturating_duration_since(tokio::time::Instant::now());
-        records += context.node.admin().count_records(topic.id, ranges, time).await;
         topics.push(TopicSummary {
             name,
             partitions: topic.partitions,
-            records,
+            records: partitions.iter().map(|info| (info.next_offset - info.start_offset) as u64).sum(),
             stored_bytes: partitions.iter().map(|info| info.stored_bytes).sum(),
             fault: partitions
                 .iter()
