@@ -84,7 +84,12 @@ pub(crate) fn sync_file_system(file: &File) -> Result<()> {
 /// One write. `with_sync` makes it durable, if the file system [syncs writes](FileSystem::syncs_writes).
 pub(crate) fn write_at(file: &File, buf: &[u8], position: u64, with_sync: bool) -> Result<usize> {
     let flags = if with_sync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-    rustix::io::pwritev2(file, &[io::IoSlice::new(buf)], position, flags)
+    match rustix::io::pwritev2(file, &[io::IoSlice::new(buf)], position, flags) {
+        // qemu, which runs the containers of other processors, has neither this call nor `preadv2`.
+        Err(Errno::NOSYS) if with_sync => Err(Errno::OPNOTSUPP),
+        Err(Errno::NOSYS) => rustix::io::pwrite(file, buf, position),
+        written => written,
+    }
 }
 
 /// One read, which fails with `EAGAIN` instead of asking the device.

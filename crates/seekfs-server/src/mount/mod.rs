@@ -144,7 +144,7 @@ fn config_of(options: &MountOptions) -> Config {
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads =
         Some(std::thread::available_parallelism().map_or(2, usize::from).clamp(2, THREADS_MAX));
-    config.clone_fd = true;
+    // They share one descriptor. qemu lacks the ioctl of `clone_fd`, and the mount would end at once.
     config
 }
 
