@@ -18,6 +18,9 @@ use super::partition::{Delivery, SharePartition, Turn};
 use super::window::{Acknowledgement, Demand, Worker};
 use crate::meta::Place;
 
+/// Of one partition, in the order of their offsets.
+type Acknowledgements = Vec<(Range<i64>, Acknowledgement)>;
+
 pub struct ShareSession {
     leader: Arc<SharePartitions>,
     group: Arc<str>,
@@ -56,7 +59,7 @@ impl ShareSession {
     /// Begins a request with its acknowledgements, if it has any. Returns their outcomes in order, once they are durable.
     pub async fn begin(
         &mut self,
-        acknowledgements: &[(Place, Vec<(Range<i64>, Acknowledgement)>)],
+        acknowledgements: &[(Place, Acknowledgements)],
     ) -> Vec<Result<(), ShareError>> {
         let outcomes =
             join_all(acknowledgements.iter().map(|(place, list)| self.acknowledge(*place, list))).await;
