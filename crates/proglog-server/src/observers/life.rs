@@ -126,6 +126,10 @@ pub(super) fn live(
         Some(own) if own.replays >= now.cursor.replays => now.cursor = own,
         _ => {}
     }
+    if observer.needs_tombstones() {
+        // Earlier releases did not save it.
+        now.caught_up_ms.get_or_insert(post.node.now_ms());
+    }
     let is_careful = post.seen().failure.is_some();
     let progress = Progress {
         post,

@@ -11,7 +11,7 @@ use proglog_kafka::client::ProducerIdentity;
 use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, ObserverState};
 use proglog_node::node::{Node, OBSERVERS_DIR};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An observer has this long to finish its record and save its cursor.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
@@ -48,7 +48,7 @@ impl ObserverOptions {
 }
 
 /// The place of an observer in its topic. The default is that of one that has not begun.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     pub(super) cluster_id: String,
     /// `None` while there never was such a topic.
@@ -57,8 +57,49 @@ pub struct Cursor {
     pub(super) replays: u64,
     pub(super) offsets: Vec<i64>,
     /// The restores of the node that the offsets allow for. After any other one, they may be those of lost records.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) restores: BTreeSet<String>,
+}
+
+/// A cursor in formats that name their fields.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Cursor", rename = "Cursor")]
+struct NamedFields {
+    cluster_id: String,
+    topic_id: Option<u32>,
+    replays: u64,
+    offsets: Vec<i64>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    restores: BTreeSet<String>,
+}
+
+/// Binary formats may go by position, so they keep the released fields. After a restore, such a cursor is rewound at each start.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Cursor", rename = "Cursor")]
+struct PositionalFields {
+    cluster_id: String,
+    topic_id: Option<u32>,
+    replays: u64,
+    offsets: Vec<i64>,
+    #[serde(skip)]
+    restores: BTreeSet<String>,
+}
+
+impl Serialize for Cursor {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match serializer.is_human_readable() {
+            true => NamedFields::serialize(self, serializer),
+            false => PositionalFields::serialize(self, serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Cursor {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Cursor, D::Error> {
+        match deserializer.is_human_readable() {
+            true => NamedFields::deserialize(deserializer),
+            false => PositionalFields::deserialize(deserializer),
+        }
+    }
 }
 
 impl Cursor {
