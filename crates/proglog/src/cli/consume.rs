@@ -49,7 +49,7 @@ pub struct ConsumeArgs {
     /// The topics to read
     #[arg(id = "topic", value_name = "TOPIC", default_value = DEFAULT_TOPIC, value_delimiter = ',', value_parser = topic_name)]
     topics: Vec<String>,
-    /// The start position: beginning, end, an offset, -N for the last N records of each partition, or a time: 11:40, 2026-01-31T11:40
+    /// The start position: beginning, end, an offset, -N for the last N offsets of each partition, or a time: 11:40, 2026-01-31T11:40
     /// (both in local time), @UNIX_TIME, 15m or 7d (ago). A group's committed offsets take precedence
     #[arg(long, value_name = "WHERE", default_value = "beginning", allow_hyphen_values = true)]
     from: StartArg,

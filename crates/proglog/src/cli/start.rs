@@ -32,7 +32,7 @@ impl FromStr for StartArg {
 }
 
 fn time_of(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
-    const EXPECTED: &str = "expected beginning, end, an offset, -N for the last N records, or a time such as 11:40, \
+    const EXPECTED: &str = "expected beginning, end, an offset, -N for the last N offsets, or a time such as 11:40, \
         2026-01-31T11:40, '31 Jan 2026 11:40 +01:00', @UNIX_TIME, 15m or 7d (ago; m is minutes, and there are no months)";
     moment(text, now)?.ok_or_else(|| EXPECTED.to_string())
 }

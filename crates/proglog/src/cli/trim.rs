@@ -30,7 +30,8 @@ pub(super) struct TrimArgs {
     /// Trim only this partition
     #[arg(long, short, value_name = "N")]
     partition: Option<i32>,
-    /// The first record to keep: an offset, -N for the last N of each partition, or a time, as for `consume --from`
+    /// The first record to keep: an offset, -N for the last N offsets of each partition, or a time, as for `consume --from`.
+    /// Transactions and compaction leave offsets without records
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
     before: Option<StartArg>,
     /// Delete all records

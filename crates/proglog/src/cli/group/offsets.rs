@@ -40,7 +40,7 @@ impl FromStr for TopicPartitionsArg {
     }
 }
 
-/// A position as `consume --from` takes it, or `+N`. Here too, `-N` means the last N records, as it did in all releases.
+/// A position as `consume --from` takes it, or `+N`. Here too, `-N` means the last N offsets, as it did in all releases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResetArg {
     To(StartArg),
@@ -87,7 +87,7 @@ impl OffsetSelection {
 pub(super) struct ResetArgs {
     #[command(flatten)]
     selection: OffsetSelection,
-    /// Where the group resumes: beginning, end, an offset, a time, -N for the last N records, or +N to skip N
+    /// Where the group resumes: beginning, end, an offset, a time, -N for the last N offsets, or +N to skip N
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true, required_unless_present = "shift_by")]
     to: Option<ResetArg>,
     /// Move each committed offset forward by N, or back if N is negative, but not out of the log
