@@ -2,9 +2,8 @@
 
 use clap::{Arg, Command};
 
-const HEAD: &str = "| command or flag | variable | |\n|---|---|---|\n";
-/// Flags are listed apart from their commands if that saves so many rows.
-const SAVED_ROWS_MIN: usize = 6;
+/// Flags are listed apart from their commands, and described, if that saves so many repetitions.
+const REPETITIONS_MIN: usize = 6;
 /// The heading of each set of shared flags, after the program of its first command and its first flag.
 const HEADINGS: [(&str, &str, &str); 11] = [
     ("lsfs", "--config-file", "Node flags"),
@@ -23,7 +22,9 @@ const HEADINGS: [(&str, &str, &str); 11] = [
 #[derive(Clone, Debug, PartialEq)]
 struct Flag {
     name: String,
-    row: String,
+    /// All its names, its value and its variable.
+    usage: String,
+    help: String,
 }
 
 #[derive(Debug)]
@@ -57,7 +58,7 @@ fn quoted<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     names.into_iter().map(|name| format!("`{}`", name.to_string())).collect::<Vec<_>>().join(", ")
 }
 
-fn row(cells: [&str; 3]) -> String {
+fn row<const N: usize>(cells: [&str; N]) -> String {
     let cell = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|");
     format!("| {} |\n", cells.map(cell).join(" | "))
 }
@@ -91,7 +92,8 @@ fn flag(arg: &Arg) -> Flag {
         (arg.is_global_set(), "global".to_string()),
     ];
     help.extend(notes.iter().filter(|(applies, _)| *applies).map(|(_, note)| format!(" [{note}]")));
-    Flag { name, row: row([&quoted(names), &quoted(arg.get_env().map(|name| name.display())), &help]) }
+    let variable = arg.get_env().map(|name| format!(" (`{}`)", name.display())).unwrap_or_default();
+    Flag { name, usage: format!("`{}`{variable}", names.join(" | ")), help }
 }
 
 fn about(command: &Command) -> String {
@@ -142,7 +144,7 @@ fn shared<'a>(entries: &[&'a Entry]) -> Vec<Set<'a>> {
             None => sets.push(Set { commands, flags: vec![flag] }),
         }
     }
-    sets.retain(|set| (set.commands.len() - 1) * set.flags.len() >= SAVED_ROWS_MIN);
+    sets.retain(|set| (set.commands.len() - 1) * set.flags.len() >= REPETITIONS_MIN);
     sets
 }
 
@@ -153,26 +155,21 @@ pub(super) fn tables(lsfs: &Command, products: &[Command]) -> String {
     let sets = shared(&programs.iter().flatten().collect::<Vec<_>>());
     let mut text = String::new();
     for program in &programs {
-        text += &format!("\n### {}\n\n{HEAD}", program[0].name);
+        text += &format!("\n### {}\n\n| command | | arguments and flags |\n|---|---|---|\n", program[0].name);
         for entry in program {
-            text += &row([&format!("**{}**", entry.name), "", &entry.about]);
             let own = entry.flags.iter().filter(|flag| !sets.iter().any(|set| set.flags.contains(flag)));
-            text.extend(own.map(|flag| flag.row.as_str()));
+            let mut flags: Vec<String> = own.map(|flag| flag.usage.clone()).collect();
             let of_entry = sets.iter().filter(|set| set.commands.contains(&entry.name.as_str()));
-            let links = of_entry.map(|set| match set.flags.len() {
-                1 => format!("[`{}`](#{})", set.flags[0].name, set.anchor()),
-                count => format!("[`{}` and {} more](#{})", set.flags[0].name, count - 1, set.anchor()),
-            });
-            let links = links.collect::<Vec<_>>().join(", ");
-            if !links.is_empty() {
-                text += &row([&links, "", ""]);
-            }
+            flags.extend(of_entry.map(|set| format!("[{}]", set.heading())));
+            text += &row([&format!("**{}**", entry.name), &entry.about, &flags.join(", ")]);
         }
     }
     text += "\n### Flags that commands share\n";
     for set in &sets {
-        text += &format!("\n#### {}\n\n{HEAD}", set.heading());
-        text.extend(set.flags.iter().map(|flag| flag.row.as_str()));
+        text += &format!("\n#### {}\n\n| flag | |\n|---|---|\n", set.heading());
+        text.extend(set.flags.iter().map(|flag| row([&flag.usage, &flag.help])));
     }
+    text.push('\n');
+    text.extend(sets.iter().map(|set| format!("[{}]: #{}\n", set.heading(), set.anchor())));
     text
 }

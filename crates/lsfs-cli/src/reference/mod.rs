@@ -105,7 +105,7 @@ fn variables_without_a_flag_are_listed() {
         .replace(r#"#[serde(rename = "READONLY_OVERRIDE")]"#, "");
     let in_code = &find(r#""([A-Z]+_[A-Z0-9_]+)""#, &code) | &find(r#"env::var(?:_os)?\("(\w+)""#, &code);
     let of_build = find(r#"env!\("(\w+)""#, &CODE);
-    let of_flags = find(r"(?m) \| `([A-Z0-9_]+)` \| ", &generated());
+    let of_flags = find(r"` \(`([A-Z0-9_]+)`\)", &generated());
     let documented = find(r"`(\w+)`", &first_cells(&section("reference.md", "Variables without a flag")));
     expect_same(&documented, &(&(&in_code - &of_build) - &of_flags));
 }
