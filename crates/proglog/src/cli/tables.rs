@@ -182,6 +182,10 @@ fn endpoint(servers: &ServerArg) -> anyhow::Result<String> {
     Ok(format!("{scheme}://{}", servers.server.split(',').next().unwrap_or_default()))
 }
 
+const OWN_CA: &str = "With a private CA, DuckDB needs `set ca_cert_file = 'ca.pem';`, and Python needs that file in both
+REQUESTS_CA_BUNDLE and SSL_CERT_FILE.
+";
+
 fn describe(one: &TableInfo, endpoint: &str) -> String {
     let (TableInfo { name, namespace, .. }, summary) = (one, listed(std::slice::from_ref(one)));
     let columns = table(
@@ -191,6 +195,7 @@ fn describe(one: &TableInfo, endpoint: &str) -> String {
             .map(|it| vec![it.name.clone(), it.type_name.clone(), it.field.clone().unwrap_or_default()]),
     );
     let (has_tls, address) = (endpoint.starts_with("https"), endpoint.rsplit('/').next().unwrap_or_default());
+    let own_ca = if has_tls { OWN_CA } else { "" };
     format!(
         r#"{summary}
 {columns}
@@ -210,7 +215,7 @@ pyiceberg:
   table = StaticTable.from_metadata("s3://{namespace}/{name}", s3).scan().to_arrow()
 
 If the cluster has users, `lsfs user s3-key NAME` prints the keys.
-
+{own_ca}
 The Iceberg catalog needs no keys. If the cluster has users, replace TOKEN with your token.
 DuckDB, by the catalog:
   install iceberg; load iceberg;
