@@ -182,7 +182,8 @@ fn endpoint(servers: &ServerArg) -> anyhow::Result<String> {
     Ok(format!("{scheme}://{}", servers.server.split(',').next().unwrap_or_default()))
 }
 
-const OWN_CA: &str = "With a private CA, DuckDB needs `set ca_cert_file = 'ca.pem';`, and Python needs that file in both
+const OWN_CA: &str =
+    "With a private CA, DuckDB needs `set ca_cert_file = 'ca.pem';`, and Python needs that file in both
 REQUESTS_CA_BUNDLE and SSL_CERT_FILE.
 ";
 
