@@ -20,14 +20,15 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+import wire
 from brokers import Brokers, java, started
 from goals import alternating, judge
-from race import SYSTEMS, catch_up, create, output, producer, start, write_values
+from race import SYSTEMS, create, output, producer, start, write_values
 
 LOAD = str(Path(__file__).with_name("Queues.java"))
 BACKLOG = 1_000_000
 STEADY_RATE = 2000
-PLAIN_BACKLOG, PLAIN_ROUNDS = 5_000_000, 9
+PLAIN_BACKLOG, PLAIN_ROUNDS = 300_000, 100
 
 
 def sync_ms(folder: Path) -> float:
@@ -50,19 +51,28 @@ def measure(cluster: Brokers, workers: int, seconds: int) -> dict[str, float]:
 
 
 def plain_consumers(folder: Path, before: str) -> bool:
-    """Kafka's consumer reads the same backlog from a node of each program in turn."""
-    rows: dict[str, list[dict[str, float]]] = {"now": [], "before": []}
+    """Reads the same backlog from a node of each program in turn, with large and with small fetches.
+
+    Java's consumer varies by a factor of two between runs. Bare requests in many short rounds show a few percent.
+    """
+    is_met = True
     with ExitStack() as stack:
         nodes = {program: stack.enter_context(started(program, folder)) for program in (os.environ["LSFS"], before)}
         for node in nodes.values():
             write_values(node.folder)
             create(node, "plain", 1)
             output(producer(node, "plain", PLAIN_BACKLOG, -1))
-        for name, program in alternating(os.environ["LSFS"], before, PLAIN_ROUNDS):
-            rows[name].append(catch_up(nodes[program], "plain", PLAIN_BACKLOG))
-    print(json.dumps(rows), file=sys.stderr)
-    now, earlier = (statistics.median(row["consumed_per_s"] for row in each) for each in rows.values())
-    return judge("records/s of a plain consumer at most 3 % below before", now, earlier, 0.97)
+        for fetch_kib in 1024, 32:
+            seconds: dict[str, list[float]] = {"now": [], "before": []}
+            for name, program in alternating(os.environ["LSFS"], before, PLAIN_ROUNDS):
+                began = time.perf_counter()
+                wire.consume(nodes[program].ports[0], "plain", PLAIN_BACKLOG, fetch_kib << 10)
+                seconds[name].append(time.perf_counter() - began)
+            ratios = [earlier / now for now, earlier in zip(*seconds.values(), strict=True)]
+            print(json.dumps({"fetch_kib": fetch_kib, "quartiles": statistics.quantiles(ratios)}), file=sys.stderr)
+            goal = f"records/s of a plain consumer with fetches of {fetch_kib} KiB at most 3 % below before"
+            is_met &= judge(goal, statistics.median(ratios), 1, 0.97)
+    return is_met
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Two requests of Kafka's protocol, for loads in which no client may batch or retry."""
+"""A few requests of Kafka's protocol, for loads in which no client may batch or retry."""
 
 import socket
 import struct
@@ -39,6 +39,24 @@ def produce(topic: str, partition: int, batch: bytes) -> bytes:
 def produced(topic: str) -> struct.Struct:
     """The layout of the answer to `produce`. Its only field is the error code."""
     return struct.Struct(f">{22 + len(topic)}xh20x")
+
+
+def consume(port: int, topic: str, records: int, fetch_bytes: int) -> None:
+    """Fetches partition 0 from its start, one request at a time, and looks only at the headers of the batches."""
+    with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as answers:
+        offset, limits = 0, struct.pack(">iiiibii", -1, 500, 1, fetch_bytes, 0, 0, -1)
+        while offset < records:
+            partition = struct.pack(">iiiqqi", 1, 0, -1, offset, -1, fetch_bytes)
+            connection.sendall(frame(1, 11, limits + one_topic(topic) + partition + bytes(6)))
+            answer = answers.read(int.from_bytes(answers.read(4)))
+            if error := struct.unpack_from(">h", answer, 28 + len(topic))[0]:
+                raise RuntimeError(f"a fetch of {topic} at offset {offset} failed with error {error}")
+            position = 66 + len(topic)
+            while position + 27 <= len(answer):
+                base, length, last = struct.unpack_from(">qi11xi", answer, position)
+                position += 12 + length
+                if position <= len(answer):
+                    offset = base + last + 1
 
 
 def leaders(port: int, topic: str) -> list[int]:
