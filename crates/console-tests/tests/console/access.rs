@@ -167,7 +167,7 @@ async fn quotas_are_managed_only_with_the_right() {
     site.visit("viewer", "#/quotas").await;
     for button in ["Edit user shop", "Delete user shop"] {
         tab.open_dialog(button).await;
-        site.assert_refused("alter", "cluster").await;
+        site.assert_refused("alter-configs", "cluster").await;
     }
     assert_eq!(site.get("/v1/quotas")["quotas"], quota(json!({"consumer_byte_rate": 2_000_000})));
 
