@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the results of race.py, and prints them as a table for docs/performance.md. It needs the package matplotlib.
 
-bench/kafka/chart.py bench/results/kafka.jsonl docs/kafka.svg
+bench/kafka/chart.py RESULTS.jsonl CHART.svg
 """
 
 import argparse
