@@ -5,13 +5,12 @@ use clap::{Arg, Command};
 /// Flags are listed apart from their commands, and described, if that saves so many repetitions.
 const REPETITIONS_MIN: usize = 6;
 /// The heading of each set of shared flags, after the program of its first command and its first flag.
-const HEADINGS: [(&str, &str, &str); 11] = [
+const HEADINGS: [(&str, &str, &str); 10] = [
     ("lsfs", "--config-file", "Node flags"),
     ("lsfs", "--quiet", "Summary flags"),
     ("lsfs", "--json", "JSON of lsfs"),
     ("kvs", "--input-format", "Input flags"),
     ("kvs", "--from", "Listing flags"),
-    ("kvs", "--json", "JSON of kvs"),
     ("proglog profile", "--server", "Profile flags"),
     ("proglog", "--server", "Client flags"),
     ("proglog", "--json", "JSON of proglog"),
@@ -88,8 +87,6 @@ fn flag(arg: &Arg) -> Flag {
         (!values.is_empty(), format!("one of {values}")),
         (shows_default, format!("default: {default}")),
         (arg.is_required_set(), "required".to_string()),
-        (arg.is_hide_set() && help.is_empty(), "hidden".to_string()),
-        (arg.is_global_set(), "global".to_string()),
     ];
     help.extend(notes.iter().filter(|(applies, _)| *applies).map(|(_, note)| format!(" [{note}]")));
     let variable = arg.get_env().map(|name| format!(" (`{}`)", name.display())).unwrap_or_default();
