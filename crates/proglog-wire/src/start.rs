@@ -10,7 +10,7 @@ pub enum Start {
     End,
     /// With this offset, in each partition that has it; others begin at the end that is nearer.
     Offset(i64),
-    /// So many records before the end, in each partition.
+    /// So many offsets before the end, in each partition.
     Last(i64),
     /// With the first record of this time or later, in milliseconds since 1970.
     Time(i64),
