@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws the results of race.py, and prints them as a table for docs/performance.md. It needs the package matplotlib.
+"""Draws the results of race.py, and prints them as a Markdown table. It needs the package matplotlib.
 
 bench/kafka/chart.py RESULTS.jsonl CHART.svg
 """

@@ -52,6 +52,8 @@ def consume(port: int, topic: str, records: int, fetch_bytes: int) -> None:
             if error := struct.unpack_from(">h", answer, 28 + len(topic))[0]:
                 raise RuntimeError(f"a fetch of {topic} at offset {offset} failed with error {error}")
             position = 66 + len(topic)
+            if position == len(answer):
+                raise RuntimeError(f"{topic} ends at offset {offset}, before {records}")
             while position + 27 <= len(answer):
                 base, length, last = struct.unpack_from(">qi11xi", answer, position)
                 position += 12 + length
