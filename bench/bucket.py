@@ -141,7 +141,8 @@ def measure(name: str, rounds: int, program: Path, url: str, work: Path) -> None
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=Path, help="file-servers of this folder, built with --release")
+    parser.add_argument("program", type=Path, help="lsfs, built with --release")
+    parser.add_argument("store", type=Path, help="file-servers of this folder, which simulates the bucket")
     parser.add_argument("--dir", help="where the bucket and the caches are made: 2 GiB")
     parser.add_argument("--only", nargs="+", choices=LOADS, default=LOADS)
     parser.add_argument("--rounds", type=int, default=3)
@@ -151,7 +152,8 @@ def main() -> None:
         work, program = Path(folder).resolve(), args.program.resolve()
         (work / "mnt").mkdir()
         fill(work / "bucket")
-        store = subprocess.Popen([program, "origin", work / "bucket", args.line_mb], stdout=subprocess.PIPE, text=True)
+        command = [args.store.resolve(), "origin", work / "bucket", args.line_mb]
+        store = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         try:
             assert store.stdout
             url = f"http://{store.stdout.readline().strip()}"

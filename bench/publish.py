@@ -21,7 +21,7 @@ def publish(program: Path, work: Path) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=Path, help="lsfs or file-servers, built with --release")
+    parser.add_argument("program", type=Path, help="lsfs, built with --release")
     parser.add_argument("--dir", help="where the trees and the store are made: 3 GiB")
     args = parser.parse_args()
     for count in (20_000, 200_000):

@@ -33,7 +33,7 @@ const LARGE: (usize, u64) = (FILES.count, 256 << 20);
 /// What an object store takes for each request.
 const LATENCY: Duration = Duration::from_millis(20);
 
-/// Compares file servers.
+/// Compares file servers. LSFS must name the program lsfs.
 #[derive(Debug, Parser)]
 struct Cli {
     /// Where the files and caches are made: 2 GiB
@@ -72,9 +72,8 @@ enum Part {
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // The servers are this program, too.
+    // Two of the servers are this program, too.
     match arguments.get(1).and_then(|first| first.to_str()) {
-        Some("seekfs") => return seekfs_server::cli::run(arguments.into_iter().skip(1)),
         Some("sendfile") => sendfile::serve(&PathBuf::from(&arguments[2]), &arguments[3].to_string_lossy()),
         // For bucket.py, and for a profile by hand.
         Some("origin") => {

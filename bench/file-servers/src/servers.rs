@@ -84,6 +84,10 @@ pub(crate) struct Running {
     signatures: Vec<String>,
 }
 
+fn lsfs() -> Result<Command> {
+    Ok(Command::new(std::env::var_os("LSFS").context("LSFS must name the program lsfs")?))
+}
+
 fn signature(file: usize) -> Result<String> {
     let keys = AwsCredential { key_id: "b".into(), secret_key: "secret".into(), token: None };
     let mut request = HttpRequest::new(HttpRequestBody::empty());
@@ -100,7 +104,7 @@ pub(crate) fn make_files(dir: &Path, lengths: &[u64]) -> Result<()> {
         let body: Vec<u8> = (0..bytes / 8).flat_map(|at| (at * 31 + number as u64).to_le_bytes()).collect();
         fs::write(files.join(number.to_string()), body)?;
     }
-    let mut publish = Command::new(std::env::current_exe()?);
+    let mut publish = lsfs()?;
     publish.args(["seekfs", "publish", "--ns", "b", "--quiet"]).arg(&files);
     let published = publish.arg("--s3-endpoint").arg(&objects).stdout(Stdio::null()).status()?;
     if !published.success() {
@@ -130,6 +134,7 @@ impl Running {
             | Kind::SeekfsDisk
             | Kind::SeekfsS3 { .. }
             | Kind::Mount { .. } => {
+                command = lsfs()?;
                 if let Kind::Mount { ns, passes_through, .. } = kind {
                     let target = mount.insert(caches_dir.join("mount"));
                     fs::create_dir(&target)?;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::api::{ClusterPartitions, PartitionNodes};
 use anyhow::{Context, Result, bail, ensure};
-use proglog::api::{ClusterPartitions, PartitionNodes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::door::Door;

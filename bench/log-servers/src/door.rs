@@ -1,9 +1,9 @@
 //! Connections to one node, with or without TLS.
 
 use anyhow::Result;
-use proglog::client::Security;
-use proglog::socket::BoxStream;
-use proglog::tls::ClientTls;
+use proglog_kafka::client::Security;
+use proglog_wire::socket::BoxStream;
+use proglog_wire::tls::ClientTls;
 use tokio::net::TcpStream;
 
 /// How clients reach a node.
@@ -24,8 +24,8 @@ impl Door {
     }
 
     /// Connects with Kafka's protocol.
-    pub(crate) async fn kafka(&self) -> Result<proglog::client::Client> {
+    pub(crate) async fn kafka(&self) -> Result<proglog_kafka::client::Client> {
         let security = Security { tls: self.tls.clone(), credentials: None };
-        Ok(proglog::client::Client::connect_with(&self.address, security).await?)
+        Ok(proglog_kafka::client::Client::connect_with(&self.address, security).await?)
     }
 }

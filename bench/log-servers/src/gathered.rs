@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use proglog::socket::BoxStream;
+use proglog_wire::socket::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// More than this is not kept back.

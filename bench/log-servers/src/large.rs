@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use proglog::batch::NewRecord;
-use proglog::client::{Producer, ProducerOptions};
+use proglog_kafka::client::{Producer, ProducerOptions};
+use proglog_wire::batch::NewRecord;
 
 use crate::admin::{ask, create_topic, has_leader, is_whole, retry, wait_for_all};
 use crate::disk;

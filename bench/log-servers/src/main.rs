@@ -1,12 +1,13 @@
 //! What log servers take from many producers, and what that costs: proglog, NATS JetStream and etcd, on one node or several.
 //!
-//! `cargo run --release --features nats -- --nats PATH --etcd PATH --nodes 3`. Each producer has one record on its way, and sends the next one when the
+//! `cargo run --release --features nats -- --lsfs PATH --nats PATH --etcd PATH --nodes 3`. Each producer has one record on its way, and sends the next one when the
 //! last is durable. All servers use the same disk, one after the other in each round, and sync each record before they answer.
 //! Beside them stands the disk: one thread that writes and syncs a record of each producer at once, again and again. Figures are medians of the rounds.
 
 #![forbid(unsafe_code)]
 
 mod admin;
+mod api;
 mod bucket;
 mod console;
 mod disk;
@@ -38,9 +39,9 @@ const WARM_UP: Duration = Duration::from_secs(1);
 struct Args {
     #[command(subcommand)]
     case: Option<Case>,
-    /// The program proglog, to measure another version than the one built in
-    #[arg(long)]
-    proglog: Option<PathBuf>,
+    /// The program lsfs
+    #[arg(long, env = "LSFS")]
+    lsfs: PathBuf,
     /// The program nats-server, 2.14 or later
     #[arg(long)]
     nats: Option<PathBuf>,
@@ -147,12 +148,6 @@ struct Measured {
 }
 
 fn main() -> Result<()> {
-    // The server that is measured is this program, too.
-    if matches!(std::env::args().nth(1).as_deref(), Some("serve" | "cert")) {
-        std::process::exit(i32::from(
-            proglog::cli::run(std::env::args_os()) != std::process::ExitCode::SUCCESS,
-        ));
-    }
     let args = Args::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run(&args))
@@ -176,9 +171,8 @@ async fn run(args: &Args) -> Result<()> {
         cfg!(feature = "nats") || args.nats.is_none(),
         "NATS is not in this build; build with `--features nats`"
     );
-    let proglog = args.proglog.clone().map_or_else(std::env::current_exe, Ok)?;
-    let mut kinds = vec![Kind::Proglog(proglog.clone(), false)];
-    kinds.extend(args.secure.then_some(Kind::Proglog(proglog, true)));
+    let mut kinds = vec![Kind::Proglog(args.lsfs.clone(), false)];
+    kinds.extend(args.secure.then(|| Kind::Proglog(args.lsfs.clone(), true)));
     #[cfg(feature = "nats")]
     kinds.extend(args.nats.clone().map(|program| Kind::Nats(program, true)));
     #[cfg(feature = "nats")]

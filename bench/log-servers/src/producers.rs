@@ -6,8 +6,8 @@ use anyhow::{Context, Result, anyhow};
 #[cfg(feature = "nats")]
 use async_nats::{Subject, jetstream};
 use bytes::Bytes;
-use proglog::batch::NewRecord;
-use proglog::client::ProducerOptions;
+use proglog_kafka::client::ProducerOptions;
+use proglog_wire::batch::NewRecord;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -25,7 +25,7 @@ pub(crate) const NAME: &str = "bench";
 pub(crate) enum Client {
     Proglog(Channel),
     /// proglog and a topic, with Kafka's protocol: `log.v1` has only one log.
-    Kafka(proglog::client::Client, String),
+    Kafka(proglog_kafka::client::Client, String),
     #[cfg(feature = "nats")]
     Nats(jetstream::Context, Subject),
     Etcd(Channel),
@@ -192,7 +192,7 @@ pub(crate) fn record(value: &[u8]) -> NewRecord<'_> {
 /// One producer.
 pub(crate) enum Producer {
     Proglog(mpsc::Sender<ProduceRequest>, Box<Streaming<ProduceResponse>>),
-    Kafka(Box<proglog::client::Producer>),
+    Kafka(Box<proglog_kafka::client::Producer>),
     #[cfg(feature = "nats")]
     Nats(jetstream::Context, Subject),
     /// With the next key: each record is one of its own, as in a log.

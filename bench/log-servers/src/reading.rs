@@ -1,7 +1,7 @@
 //! Reading back everything that was written, with one consumer.
 
 use anyhow::Result;
-use proglog::client::Start;
+use proglog_kafka::client::Start;
 use prost::Message;
 use prost::bytes::Bytes;
 use tonic::Request;
@@ -42,7 +42,7 @@ struct RangeResponse {
 }
 
 /// Bytes of all values in proglog's default topic.
-pub(crate) async fn proglog(client: proglog::client::Client) -> Result<u64> {
+pub(crate) async fn proglog(client: proglog_kafka::client::Client) -> Result<u64> {
     let mut consumer = client.consumer("default", Start::Beginning).await?;
     let (ends, mut bytes) = (consumer.ends().await?, 0);
     while consumer.positions() != &ends {

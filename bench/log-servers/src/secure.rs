@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use proglog::tls::{ClientTls, Pem};
+use proglog_wire::tls::{ClientTls, Pem};
 use tokio::process::Command;
 
 /// Rules about the client that is measured, beside those that let it in.
@@ -13,7 +13,8 @@ const OTHER_RULES: usize = 1000;
 pub(crate) async fn prepare(program: &Path, dir: &Path) -> Result<(Vec<String>, ClientTls)> {
     for what in ["ca", "server --name node", "client --name bench"] {
         let mut command = Command::new(program);
-        let made = command.arg("cert").args(what.split(' ')).arg("--out").arg(dir).output().await?;
+        let made =
+            command.args(["proglog", "cert"]).args(what.split(' ')).arg("--out").arg(dir).output().await?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
     let mut policy =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use hyper_util::rt::TokioIo;
-use proglog::tls::ClientTls;
+use proglog_wire::tls::ClientTls;
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
 
@@ -72,7 +72,7 @@ fn command(kind: &Kind, dir: &Path, number: usize, all: &[Ports]) -> Result<Comm
     Ok(match kind {
         Kind::Proglog(program, _) => {
             let mut command = Command::new(program);
-            command.arg("serve").arg("--data-dir").arg(data);
+            command.args(["proglog", "serve", "--data-dir"]).arg(data);
             command.env("AWS_ACCESS_KEY_ID", "any").env("AWS_SECRET_ACCESS_KEY", "thing");
             command.args(["--node-name", &format!("n{number}"), "--rpc-port", &clients.to_string()]);
             command.args(["--bind-addr", &format!("127.0.0.1:{nodes}")]);

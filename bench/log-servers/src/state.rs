@@ -6,12 +6,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::api::Observers;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use proglog::api::Observers;
-use proglog::batch::NewRecord;
-use proglog::client::ProducerOptions;
+use proglog_kafka::client::ProducerOptions;
+use proglog_wire::batch::NewRecord;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -99,7 +99,7 @@ pub(crate) async fn compaction(args: &Args, kind: &Kind, updates: u64) -> Result
         let rate = (metric(&door, "proglog_compaction_read_bytes_total").await? - first_bytes) / seconds;
         // The small segments that are left are merged by the next pass, and files go in the background.
         sleep(Duration::from_secs(3)).await;
-        let topic: proglog::api::TopicInfo =
+        let topic: crate::api::TopicInfo =
             serde_json::from_str(&ask(&door, "GET /v1/topics/quiet", "").await?)?;
         let live = KEYS as f64 * (KEY_BYTES + VALUE_BYTES) as f64;
         let sizes =

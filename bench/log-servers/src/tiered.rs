@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::api::TopicInfo;
 use anyhow::{Result, ensure};
-use proglog::api::TopicInfo;
-use proglog::client::{Client, ProducerOptions, Start};
+use proglog_kafka::client::{Client, ProducerOptions, Start};
 use serde_json::json;
 
 use crate::admin::{ask, is_whole, retry, wait_for_all};
