@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures `lsfs produce` on a table, as CSV and as plain lines, against the node in PROGLOG_SERVER.
+"""Measures `lsfs produce` on a table, as CSV and as plain lines, against one node without tiering.
 
-    LSFS=target/release/lsfs bench/load.py DIR
+    LSFS=target/release/lsfs bench/kafka/load.py DIR
 
 It prints a line of JSON for each size, with the medians of three rounds. It needs GNU time. Run it alone.
 """
@@ -16,7 +16,9 @@ import time
 from pathlib import Path
 from statistics import median
 
-LSFS = os.environ.get("LSFS", "lsfs")
+import brokers
+
+LSFS = os.environ.get("LSFS", "target/release/lsfs")
 FLAGS = {"lines": [], "csv": ["--input-format", "csv", "--key-field", "id"]}
 
 
@@ -53,8 +55,9 @@ def load(table: Path, name: str) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("dir", type=Path)
-    with tempfile.TemporaryDirectory(dir=parser.parse_args().dir) as folder:
-        table = Path(folder, "table")
+    with brokers.started(LSFS, parser.parse_args().dir) as node:
+        os.environ["PROGLOG_SERVER"] = node.address
+        table = node.folder / "table"
         for size in 10**8, 10**9:
             write_table(table, size)
             rounds = [{"disk_s": copy_seconds(table)} | load(table, "lines") | load(table, "csv") for _ in range(3)]
