@@ -135,6 +135,8 @@ def large_batches(cluster: Brokers) -> Row:
 
 
 def idle(cluster: Brokers) -> Row:
+    # The work that follows the first records is not that of an idle node.
+    time.sleep(IDLE_SECONDS)
     cpu = cluster.cpu_seconds()
     time.sleep(IDLE_SECONDS)
     return {"idle_cores": round((cluster.cpu_seconds() - cpu) / IDLE_SECONDS / len(cluster.ports), 3)}

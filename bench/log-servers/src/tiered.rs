@@ -56,9 +56,13 @@ pub(crate) async fn produce(args: &Args, kind: &Kind) -> Result<()> {
                 let mut server =
                     start(kind, dir.path(), args.nodes, &*Bucket::start(dir.path(), true)?).await?;
                 let door = server.door(server.leader);
-                // Small files, so that uploads go on all through a short run.
-                set(&door, json!({"remote.storage.enable": is_on.to_string(), "segment.bytes": "16777216"}))
-                    .await?;
+                // Small files and a short delay, so that uploads go on all through a short run instead of waiting for its end.
+                let settings = json!({
+                    "remote.storage.enable": is_on.to_string(),
+                    "remote.storage.delay.ms": "1000",
+                    "segment.bytes": "16777216",
+                });
+                set(&door, settings).await?;
                 let clients = server.clients(args.connections).await?;
                 producers::run(&clients, PRODUCERS, size, WARM_UP * 2).await?;
                 let records =
@@ -66,6 +70,7 @@ pub(crate) async fn produce(args: &Args, kind: &Kind) -> Result<()> {
                         .await?
                         .len();
                 let (_, tiered, next) = offsets(&door).await?;
+                ensure!(tiered > 0 || !is_on, "nothing was uploaded while the producers ran");
                 both[usize::from(is_on)] = (records as f64 / args.seconds, tiered as f64 / next as f64);
                 drop(clients);
                 server.stop().await?;
