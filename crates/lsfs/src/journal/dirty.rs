@@ -115,6 +115,9 @@ impl DirtyFiles {
             })?;
         }
         for image in images.iter() {
+            // Held from the open to the sync: a failed sync of the stream in between would lose the image unnoticed.
+            let mut segment_synced =
+                (image.header.kind == FileKind::Segment).then(|| lock(&self.segment_synced));
             let mut opened = self.open(image, OpenMode::Write);
             if self.is_replayed && opened.as_ref().is_err_and(is_missing) {
                 // A file system without a journal of its own can also lose an unsynced file whose name was synced.
@@ -127,7 +130,7 @@ impl DirtyFiles {
                     WriteBackError::Untouched(Error::io("open", &self.dir.join(&image.file_name), error))
                 })?,
             };
-            self.restore(&*file, image).map_err(WriteBackError::Io)?;
+            self.restore(&*file, image, segment_synced.as_deref_mut()).map_err(WriteBackError::Io)?;
         }
         self.sync_new_names().map_err(WriteBackError::Untouched)?;
         *images = Vec::new();
@@ -148,7 +151,7 @@ impl DirtyFiles {
         Ok(())
     }
 
-    fn restore(&self, file: &dyn File, image: &FileImage) -> Result<()> {
+    fn restore(&self, file: &dyn File, image: &FileImage, first_sync: Option<&mut Result<()>>) -> Result<()> {
         let failed = |error| self.write_error(image, error);
         let blocks = match compare(file, image).map_err(failed)? {
             Contents::Foreign => return Ok(()),
@@ -163,9 +166,8 @@ impl DirtyFiles {
         if JournalBug::RestoresUnsynced.is_planted() {
             return Ok(());
         }
-        let segment_synced = (image.header.kind == FileKind::Segment).then(|| lock(&self.segment_synced));
         let synced = file.sync().map_err(|error| Error::io("sync", file.path(), error));
-        if let Some(mut first) = segment_synced.filter(|first| first.is_ok()) {
+        if let Some(first) = first_sync.filter(|first| first.is_ok()) {
             first.clone_from(&synced);
         }
         synced

@@ -399,6 +399,34 @@ fn what_rounds_acknowledge_at_once_outlives_a_failed_sync_and_a_power_failure() 
     }
 }
 
+/// The stream's failed sync may lose the header and the length that the write-back is about to sync.
+#[test]
+fn a_new_segment_outlives_a_failed_sync_during_its_write_back() {
+    let open = |disk: &SimDisk| {
+        let env = Env { disk: disk.lean().unwrap(), ..Env::default() };
+        let journal = Journal::open(env.clone(), JOURNAL, JournalOptions::default()).unwrap();
+        let options = StreamOptions { block_bytes: 1024, ..StreamOptions::default() };
+        (journal.open_stream(env, STREAMS[0], options), journal)
+    };
+    for seed in 0..100 {
+        let disk = SimDisk::new(seed);
+        let (Ok(stream), journal) = open(&disk) else { panic!("seed {seed}") };
+        stream.append_async(4, &payload(4)).unwrap().wait().unwrap();
+        disk.inject(DiskFault::nth(0, "a/00000000000000000000.seg", FaultKind::SyncError));
+        let first_op = disk.op_count();
+        std::thread::scope(|scope| {
+            let write_back = scope.spawn(|| journal.close());
+            while disk.op_count() < first_op + seed % 10 && !write_back.is_finished() {
+                std::hint::spin_loop();
+            }
+            let _may_fail = stream.append(1, &payload(1));
+        });
+        let (stream, _journal) = open(&disk.power_fail(CrashStyle::NothingUnsynced, seed));
+        let codes = stream.and_then(|stream| codes_of(&stream));
+        assert!(codes.as_ref().is_ok_and(|codes| codes.starts_with(&[4])), "seed {seed}: {codes:?}");
+    }
+}
+
 fn after_a_power_failure() -> (SimDisk, Codes) {
     let disk = SimDisk::new(1);
     let codes = after_three_rounds(&disk);
