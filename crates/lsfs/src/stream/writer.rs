@@ -6,7 +6,8 @@
 //!
 //! **Invariants.** One write of blocks at a time, each durable before the next begins. `durable_index` only grows
 //! within an epoch, and only after the write of the records has returned success. After the first failed write nothing
-//! more is written. Lock order: manifest, then state. Only the manifest's lock is held during I/O.
+//! more is written. Lock order: manifest, the journal's images, a member's turn to sync, state. All but the last are
+//! held during I/O.
 
 mod files;
 mod journaled;

@@ -60,7 +60,7 @@ impl Member {
         self.journal.call(Arc::clone(&self.name), Weak::clone(&self.writer));
     }
 
-    fn sync_with(&self, sync: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub(super) fn sync_with(&self, sync: impl FnOnce() -> Result<()>) -> Result<()> {
         self.files.as_ref().map_or(Ok(()), |files| files.sync_new_names())?;
         let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
         if synced.is_ok() || JournalBug::ForgetsFailedSync.is_planted() {

@@ -114,7 +114,8 @@ impl StreamWriter {
         let failed = |error| Error::write("extend", open.file.path(), needed_bytes, error);
         open.file.allocate(len).map_err(failed)?;
         decided.0.set(true);
-        open.file.sync().map_err(failed)?;
+        let sync = || open.file.sync().map_err(failed);
+        self.member.get().map_or_else(sync, |member| member.sync_with(sync))?;
         self.state().capacity_bytes = len;
         Ok(())
     }
