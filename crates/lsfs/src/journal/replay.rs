@@ -54,6 +54,8 @@ struct Backlog {
 struct Target {
     file: Arc<dyn File>,
     header: FileHeader,
+    /// A torn write may have left it within a block.
+    file_bytes: u64,
     /// Earlier patches are in the file, or abandoned. One that is later than the manifest shows that the journal has lost the
     /// manifest of an open. With its blocks, the stream reports that, and a repair keeps the records.
     first_epoch: u32,
@@ -255,6 +257,7 @@ impl Replay<'_> {
                 self.env.disk.open_cached(&path, self.mode, header.block_bytes as usize).map_err(failed)?;
             let first_epoch = manifest.epoch.saturating_add(manifest.closed.into());
             let target = Target {
+                file_bytes: file.len().map_err(failed)?,
                 file,
                 header,
                 first_epoch,
@@ -294,7 +297,7 @@ impl Replay<'_> {
         {
             if unreadable::is_filled(found) || target.rebuilt.contains_key(&number) {
                 target.rebuilt.insert(number, image.to_vec());
-            } else if image != found {
+            } else if image != found || target.position_of(number + 1) > target.file_bytes {
                 self.write(target, number, image)?;
             }
         }
@@ -304,6 +307,7 @@ impl Replay<'_> {
 
     fn write(&self, target: &mut Target, block: u32, image: &[u8]) -> Result<()> {
         target.has_lacked = true;
+        target.file_bytes = target.file_bytes.max(target.position_of(block) + image.len() as u64);
         if self.mode == OpenMode::Write {
             let written = target.file.write_all_at(image, target.position_of(block), WriteSync::Later);
             written.map_err(|error| Error::write("write", target.file.path(), image.len() as u64, error))?;

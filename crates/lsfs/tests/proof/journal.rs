@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lsfs::io::{CrashStyle, Disk, DiskFault, FaultKind, SimDisk, SimRuntime};
+use lsfs::io::{
+    AlignedBuf, CrashStyle, Disk, DiskFault, FaultKind, OpenMode, SimDisk, SimRuntime, WriteSync,
+};
 use lsfs::{Env, Journal, JournalBug, JournalOptions, Reader, RecordStream, SpacePolicy, StreamOptions};
 use lsfs_proof::{Choices, Workload, budget, crash_everywhere, crash_images, sim_env, strike_everywhere};
 
@@ -474,6 +476,30 @@ fn a_segment_that_has_grown_is_whole_after_a_power_failure() {
         assert_eq!(recover(&disk.power_fail(CrashStyle::NothingUnsynced, 0), 9).unwrap()[0].len(), count);
     }
     assert!(stream.stats().live_bytes > 128 << 10 && stream.segments().len() == 1);
+}
+
+/// The sector has all bytes of the journal's last write, so the replay finds nothing to change in its block.
+#[test]
+fn a_segment_that_ends_with_one_sector_of_a_later_write_keeps_that_block() {
+    let (disk, path) = (SimDisk::new(1), Path::new(STREAMS[0]).join("00000000000000000000.seg"));
+    let site = Site::open(&disk, 1).unwrap().with_images(true);
+    let stream = site.stream(0).unwrap();
+    let used = || disk.contents(&path).unwrap().chunks(1024).rposition(|block| block[0] != 0).unwrap();
+    let mut count = 0;
+    while used() < 16 {
+        stream.append_then(1, &payload(1), |_| {}).unwrap();
+        site.work.run_outstanding();
+        count += 1;
+    }
+    let failed = disk.power_fail(CrashStyle::NothingUnsynced, 0);
+    stream.append(0, &payload(0)).unwrap();
+    let sector = &disk.contents(&path).unwrap()[16 << 10..][..512];
+    let file = failed.open_cached(&path, OpenMode::Write, 512).unwrap();
+    file.set_len(16 << 10).unwrap();
+    let mut aligned = AlignedBuf::zeroed(512);
+    aligned.copy_from_slice(sector);
+    file.write_all_at(&aligned, 16 << 10, WriteSync::Durable).unwrap();
+    assert!(recover(&failed, 2).unwrap()[0].len() >= count);
 }
 
 #[test]
