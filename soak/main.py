@@ -32,6 +32,7 @@ BEGUN = time.monotonic()
 GROWTH = {
     "MiB": (1.2, 8),
     "descriptors": (1.0, 16),
+    "connections": (1.0, 16),
     "unconnected descriptors": (1.0, 16),
     "mappings": (1.1, 32),
     "threads": (1.0, 8),
@@ -39,7 +40,7 @@ GROWTH = {
 }
 # From so many minutes on, the second half must be level: the last quarter has at most this much more than the third.
 LEVEL_MINUTES = 60
-LEVEL = {"MiB": 4, "descriptors": 3, "unconnected descriptors": 3, "mappings": 16, "threads": 4, "removed segments": 0}
+LEVEL = {"MiB": 4, "connections": 3, "unconnected descriptors": 3, "mappings": 16, "threads": 4, "removed segments": 0}
 NEVER_LOGGED = re.compile("panicked|lost for ever|a copy differs")
 # A node repairs its files with the help of the others, and says so only in its log. Most faults must damage none.
 REPAIRS = re.compile(
@@ -117,12 +118,22 @@ def take_samples(usage: dict[Process, list[dict[str, int]]], done: threading.Eve
             samples.append(process.usage())
 
 
+def level_of(unit: str, samples: list[dict[str, int]]) -> float:
+    values = [sample[unit] for sample in samples]
+    # A fault holds up to 20 more for a while: sockets whose requests wait for a quorum, and segments that a follower
+    # catches up from. Their median follows the faults that were drawn. A leak also raises the lowest tenth.
+    if unit == "unconnected descriptors":
+        return sorted(values)[len(values) // 10]
+    return statistics.median(values)
+
+
 def grown_in(process: Process, samples: list[dict[str, int]], minutes: float) -> Iterator[str]:
     quarters = [samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4] for at in (1, 2, 3)]
     for unit, (factor, slack) in GROWTH.items():
-        early, third, late = (statistics.median(sample[unit] for sample in quarter) for quarter in quarters)
+        early, third, late = (level_of(unit, quarter) for quarter in quarters)
         say(f"{process.name}: {early:.0f}, {third:.0f} and {late:.0f} {unit} in the last three quarters")
-        if late > early * factor + slack or (minutes >= LEVEL_MINUTES and late > third + LEVEL[unit]):
+        must_be_level = minutes >= LEVEL_MINUTES and unit in LEVEL
+        if late > early * factor + slack or (must_be_level and late > third + LEVEL[unit]):
             yield unit
 
 

@@ -91,6 +91,7 @@ class Process:
         return {
             "MiB": memory,
             "descriptors": len(files),
+            "connections": sum(name in connections for name in files),
             "unconnected descriptors": sum(name not in connections for name in files),
             "mappings": len(mappings),
             "threads": int(status["Threads"]),
