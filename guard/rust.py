@@ -22,7 +22,7 @@ from rust_types import Json, Writer, tagged
 FEATURES = "lsfs/testing,lsfs-raft/openraft,lsfs-proglog/opentelemetry,seekfs-server/gcs,seekfs-server/azure"
 RUSTDOC = str(Path(__file__).resolve().with_name("rustdoc"))
 FLAGS = "-Zunstable-options --output-format=json --document-hidden-items --cap-lints=allow"
-FORMAT_VERSIONS = {57}
+FORMAT_VERSIONS = {61}
 # The compiler implements them, and no program can name them.
 UNSTABLE = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "clone::TrivialClone"}
 # Modules of the standard library whose names say enough without them.
@@ -80,7 +80,7 @@ def load(packages: list[Json], folder: Path) -> Workspace:
     if unknown := {crate["format_version"] for crate in crates.values()} - FORMAT_VERSIONS:
         raise Failure(
             f"this rustdoc writes JSON of format {min(unknown)}, and guard/rust.py reads {sorted(FORMAT_VERSIONS)}"
-            " (Rust 1.95). Use that Rust, or add the format to FORMAT_VERSIONS once the released sources pass with it"
+            " (Rust 1.100). Use that Rust, or add the format to FORMAT_VERSIONS once the released sources pass with it"
         )
     return Workspace(packages, crates)
 

@@ -77,7 +77,7 @@ pub(crate) struct EncodedCommand<'a> {
 const HEAD_ON_STACK_BYTES: usize = 128;
 
 /// The beginning of a body.
-type Head = SmallVec<[u8; HEAD_ON_STACK_BYTES]>;
+type Head = SmallVec<u8, HEAD_ON_STACK_BYTES>;
 
 impl EncodedCommand<'_> {
     /// The parts of the body.
@@ -104,8 +104,8 @@ pub(crate) fn encode_set<'a>(key: &[u8], value: &'a [u8], compression: Compressi
         return EncodedCommand { kind: OP_SET | short_key, head, rest: value };
     };
     let (short_key, mut head) = with_key(key, RAW_LEN_BYTES + stored.len());
-    head.extend_from_slice(&(value.len() as u32).to_le_bytes());
-    head.extend_from_slice(&stored);
+    head.extend_from_slice_copy(&(value.len() as u32).to_le_bytes());
+    head.extend_from_slice_copy(&stored);
     let kind = OP_SET | compression.code() << COMPRESSION_SHIFT;
     EncodedCommand { kind: kind | short_key, head, rest: &[] }
 }
@@ -125,8 +125,8 @@ pub(crate) fn encode_moved<'a>(
 ) -> EncodedCommand<'a> {
     let kind = kind | MOVED;
     if let Action::Remove { born: None } = command.action {
-        let mut head = Head::from_slice(body);
-        head.extend_from_slice(&segment.to_le_bytes());
+        let mut head = Head::from(body);
+        head.extend_from_slice_copy(&segment.to_le_bytes());
         return EncodedCommand { kind, head, rest: &[] };
     }
     EncodedCommand { kind, head: Head::new(), rest: body }
@@ -153,11 +153,11 @@ fn with_key(key: &[u8], more: usize) -> (u8, Head) {
             SHORT_KEY
         }
         Err(_) => {
-            body.extend_from_slice(&(key.len() as u16).to_le_bytes());
+            body.extend_from_slice_copy(&(key.len() as u16).to_le_bytes());
             0
         }
     };
-    body.extend_from_slice(key);
+    body.extend_from_slice_copy(key);
     (short_key, body)
 }
 

@@ -215,7 +215,7 @@ impl Encoder {
 }
 
 fn digest_of(normal: &str) -> String {
-    format!("{:x}", Sha256::digest(normal))
+    Sha256::digest(normal).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn text_of(json: &[u8]) -> Outcome<&str> {

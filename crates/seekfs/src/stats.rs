@@ -41,7 +41,7 @@ impl Counters {
     pub(crate) fn may_ask_twice(&self, part: u64) -> bool {
         let most = self.requests.load(Ordering::Relaxed) / part + 1;
         let take = |twice: u64| (twice < most).then_some(twice + 1);
-        self.made_twice.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.made_twice.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 }
 

@@ -125,7 +125,7 @@ impl PageFile {
         while let Some(&(first, _)) = rest.first() {
             let follows = |&(n, &(place, _)): &(usize, &(u32, _))| place as usize == first as usize + n;
             let run = rest.iter().enumerate().take(RUN_PAGES).take_while(follows).count();
-            for (&(place, page), image) in rest[..run].iter().zip(buf.chunks_exact_mut(PAGE_BYTES)) {
+            for (&(place, page), image) in rest[..run].iter().zip(buf.as_chunks_mut::<PAGE_BYTES>().0) {
                 page.encode(image, self.id, place, generation);
             }
             self.write_at(&buf[..run * PAGE_BYTES], first)?;

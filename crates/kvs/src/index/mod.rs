@@ -308,7 +308,7 @@ impl Index {
 
     /// The addresses that may hold the key, from a page that is not in memory and stays out of it. Many threads can do this
     /// at once. `None` if the page should be loaded instead: there is room for it, or it is asked for often.
-    pub(crate) fn peek_candidates(&self, hash: u64) -> Result<Option<SmallVec<[u64; 4]>>> {
+    pub(crate) fn peek_candidates(&self, hash: u64) -> Result<Option<SmallVec<u64, 4>>> {
         let number = self.directory.find(hash);
         let PageEntry { resident: None, place: Some(place), misses, .. } = &self.pages[number as usize]
         else {
@@ -323,7 +323,7 @@ impl Index {
     }
 
     /// The addresses that may hold the key; reads the page if necessary.
-    pub(crate) fn load_candidates(&mut self, hash: u64) -> Result<SmallVec<[u64; 4]>> {
+    pub(crate) fn load_candidates(&mut self, hash: u64) -> Result<SmallVec<u64, 4>> {
         self.load(self.directory.find(hash))?;
         Ok(self.candidates(hash).expect("just read").collect())
     }

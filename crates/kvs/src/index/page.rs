@@ -371,7 +371,7 @@ fn is_near(slot: u64, wanted: u16) -> bool {
 
 /// Whether the known bits of a tag are those of `wanted`.
 fn fits(tag: u16, wanted: u16) -> bool {
-    let marker = tag & tag.wrapping_neg();
+    let marker = tag.isolate_lowest_one();
     (tag ^ wanted) & !(marker | marker.wrapping_sub(1)) == 0
 }
 

@@ -140,7 +140,9 @@ impl Manifest {
         let (entries, lost) =
             bytes[FIXED_BYTES..lost_end as usize].split_at(entries_end as usize - FIXED_BYTES);
         let segments: Vec<SegmentEntry> = entries
-            .chunks_exact(ENTRY_BYTES)
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
             .map(|entry| {
                 let entry = Fields(entry);
                 SegmentEntry {
@@ -163,8 +165,12 @@ impl Manifest {
         if let Some(entry) = segments.iter().find(|entry| entry.next_index < entry.base_index) {
             return Err(ManifestFault::Order(entry.base_index));
         }
-        let lost: Vec<Range<u64>> =
-            lost.chunks_exact(LOST_BYTES).map(|range| Fields(range).u64(0)..Fields(range).u64(8)).collect();
+        let lost: Vec<Range<u64>> = lost
+            .as_chunks::<LOST_BYTES>()
+            .0
+            .iter()
+            .map(|range| Fields(range).u64(0)..Fields(range).u64(8))
+            .collect();
         let is_apart = |pair: &[Range<u64>]| pair[0].end < pair[1].start;
         if let Some(range) = lost.iter().find(|range| range.is_empty()) {
             return Err(ManifestFault::Lost(range.start));

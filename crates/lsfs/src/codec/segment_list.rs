@@ -164,7 +164,9 @@ impl SegmentList {
             return Err(SegmentListFault::Length { segments: count, found: bytes.len() });
         }
         let segments: Vec<ListedSegment> = bytes[fixed_bytes..]
-            .chunks_exact(ENTRY_BYTES)
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
             .map(|entry| {
                 let entry = Fields(entry);
                 let tally = Tally {

@@ -103,7 +103,7 @@ impl Dump<'_> {
         let types =
             bytes.get(100..104).map_or(0, |count| u32::from_le_bytes(count.try_into().expect("four")));
         let mut at = SEGMENT_STATISTICS_LAYOUT.bytes().min(bytes.len());
-        for (number, item) in bytes[at..].chunks_exact(16).take(types as usize).enumerate() {
+        for (number, item) in bytes[at..].as_chunks::<16>().0.iter().take(types as usize).enumerate() {
             let mut part = laid_out(&TYPE_COUNT_LAYOUT, at as u64, item);
             part.name = format!("type {number}");
             see(part)?;

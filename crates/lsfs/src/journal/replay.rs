@@ -265,7 +265,7 @@ impl Replay<'_> {
                 rebuilt: BTreeMap::new(),
                 patched: None,
             };
-            Ok(Some(target).filter(|_| header.segment_id == active.segment_id))
+            Ok((header.segment_id == active.segment_id).then_some(target))
         };
         match open() {
             Err(Error::Io { source, .. })

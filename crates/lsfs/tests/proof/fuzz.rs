@@ -319,7 +319,7 @@ fn fuzz_operations() {
             |disk: &SimDisk, nth| RecordStream::open_in(sim_env(disk, nth), DIR, options.clone()).unwrap();
         let mut stream = open(&disk, 1);
         let (mut first, mut base, mut records, mut durable) = (0u64, 0u64, Vec::<Vec<u8>>::new(), 0u64);
-        for (nth, operation) in (2u64..).zip(input.chunks_exact(2).take(60)) {
+        for (nth, operation) in (2u64..).zip(input.as_chunks::<2>().0.iter().take(60)) {
             let (what, with) = (operation[0], u64::from(operation[1]));
             let next = base + records.len() as u64;
             match what % 10 {

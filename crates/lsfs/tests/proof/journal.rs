@@ -191,7 +191,7 @@ fn work(site: &Site, history: &History, seed: u64) -> Result<(usize, [Option<Rec
             Some(stream) => {
                 let stays = act(site, &stream, number, history, &mut choices);
                 assert!(stays.is_ok() || history.disk.faults_fired() > 0, "{stays:?}");
-                streams[number] = Some(stream).filter(|_| stays.unwrap_or(false));
+                streams[number] = stays.unwrap_or(false).then_some(stream);
             }
             None => match site.stream(number).and_then(|stream| Ok((codes_of(&stream)?, stream))) {
                 Ok((found, stream)) => {

@@ -237,7 +237,9 @@ async fn any_bytes_leave_the_server_as_it_was() {
     // All kinds of requests, with the versions that the server has.
     let offered = send(&running, &framed(18, 0, b""), false).await;
     let apis: Vec<(i16, i16, i16)> = offered[14..]
-        .chunks_exact(6)
+        .as_chunks::<6>()
+        .0
+        .iter()
         .map(|api| {
             let number = |at: usize| i16::from_be_bytes([api[at], api[at + 1]]);
             (number(0), number(2), number(4))

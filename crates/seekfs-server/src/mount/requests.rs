@@ -199,18 +199,12 @@ impl Filesystem for Requests {
             };
             let of_page = page.as_ref().map(|(_, page)| page.fresh_until - Instant::now());
             for (place, name, dot) in files.dots(inode, &listing, place) {
-                let _has_room = reply.add(dot.ino, place, name, &Duration::ZERO, &dot, Generation(0));
+                let _has_room = reply.add(place, name, &Duration::ZERO, &dot, Generation(0));
             }
             for Line { place, name, namespace, found } in listing.lines(place, page.as_ref()) {
                 let told = files.tell(&namespace, found);
-                if reply.add(
-                    told.ino,
-                    place,
-                    name,
-                    &of_page.unwrap_or_else(|| files.attribute_ttl(&told)),
-                    &told,
-                    Generation(0),
-                ) {
+                let ttl = of_page.unwrap_or_else(|| files.attribute_ttl(&told));
+                if reply.add(place, name, &ttl, &told, Generation(0)) {
                     files.inodes().forget(told.ino, 1);
                     break;
                 }

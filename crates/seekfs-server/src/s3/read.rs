@@ -315,7 +315,7 @@ impl S3 for Door {
         let bucket = |name| Bucket {
             name: Some(name),
             creation_date: Some(SystemTime::UNIX_EPOCH.into()),
-            bucket_region: None,
+            ..Default::default()
         };
         let buckets = Some(names.into_iter().map(bucket).collect());
         Ok(S3Response::new(ListBucketsOutput { buckets, ..Default::default() }))

@@ -58,8 +58,6 @@ struct UntilRead;
 impl Lifecycle<ExtentKey, Kept> for UntilRead {
     type RequestState = ();
 
-    fn begin_request(&self) {}
-
     fn is_pinned(&self, _: &ExtentKey, kept: &Kept) -> bool {
         kept.expected.as_ref().is_some_and(|expected| expected.is_unread())
     }

@@ -72,8 +72,9 @@ mod tests {
             // libFuzzer sees the operands of comparisons, so it also finds other files with a valid checksum.
             assert!(bytes == valid || KnownHashes::decode(bytes).by_stamp().is_empty());
 
-            let entries = body.strip_prefix(MAGIC).unwrap_or_default().chunks_exact(ENTRY_BYTES);
-            let expected: HashMap<_, _> = entries.map(|entry| entry.split_at(size_of::<Stamp>())).collect();
+            let (entries, _) = body.strip_prefix(MAGIC).unwrap_or_default().as_chunks::<ENTRY_BYTES>();
+            let expected: HashMap<_, _> =
+                entries.iter().map(|entry| entry.split_at(size_of::<Stamp>())).collect();
             let decoded = KnownHashes::decode(&valid);
             assert_eq!(decoded.by_stamp().len(), expected.len());
             for (stamp, hash) in expected {

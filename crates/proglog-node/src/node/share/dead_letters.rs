@@ -149,7 +149,7 @@ fn encode(
             for record in records.map_while(Result::ok) {
                 let at = header.offset_of(&record);
                 while let Some((offset, range)) = letters.next_if(|(offset, _)| **offset <= at) {
-                    if !add(*offset, range, Some(&record).filter(|_| *offset == at)) {
+                    if !add(*offset, range, (*offset == at).then_some(&record)) {
                         break 'full;
                     }
                 }

@@ -36,7 +36,8 @@ pub(super) async fn keep_showing(replicas: Arc<Replicas>) {
 async fn show(replicas: &Replicas) -> Option<()> {
     let partition = replicas.partition_of(replicas.meta.read(MetaState::offsets_topic)?, 0).ok()?;
     let standing = || {
-        Some((partition.leader_epoch().ok()?, partition.start_offset())).filter(|_| !partition.is_stopped())
+        let standing = (partition.leader_epoch().ok()?, partition.start_offset());
+        (!partition.is_stopped()).then_some(standing)
     };
     let first = standing().filter(|_| !replicas.is_nearly_full())?;
     partition.group().confirm_lead().await.ok()?;

@@ -140,7 +140,7 @@ impl Pings {
         lock(&self.0).version = random();
         let mut unanswered = BTreeMap::<u64, JoinSet<Option<()>>>::new();
         let mut watchdog = None;
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             let others: Vec<u64> = peers.others().collect();
             unanswered.retain(|node, _| others.contains(node));
             if others.is_empty() != watchdog.is_none() {

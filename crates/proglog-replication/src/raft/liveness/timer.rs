@@ -199,7 +199,7 @@ impl Timer {
         }
         let patience = liveness.patience_with(leader)?;
         self.pinged_by = patience.is_pinged.then_some(leader);
-        let end = Some(patience.since + patience.time).filter(|_| !patience.is_pinged);
+        let end = (!patience.is_pinged).then_some(patience.since + patience.time);
         end.is_none_or(|end| now < end).then_some(Next::Sleep(end))
     }
 

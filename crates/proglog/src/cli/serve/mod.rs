@@ -216,7 +216,7 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
             format!(" (was not stopped cleanly; {outcome})")
         }
     };
-    let nodes = Some(nodes_address.as_str()).filter(|_| expects_others);
+    let nodes = expects_others.then_some(nodes_address.as_str());
     let up = Up {
         program,
         data_dir: &data_dir,

@@ -73,7 +73,7 @@ impl Classic {
         .await;
         let topics = one!(TxnOffsetCommitRequestTopic, name: name("t"), partitions: one!(TxnOffsetCommitRequestPartition, partition_index: partition));
         let in_transaction = with!(TxnOffsetCommitRequest, transactional_id: name(&id), group_id: name("members"), member_id: name(&self.id),
-            generation_id: self.generation, producer_id: producer.producer_id, producer_epoch: producer.producer_epoch, topics: topics);
+            generation_id_or_member_epoch: self.generation, producer_id: producer.producer_id, producer_epoch: producer.producer_epoch, topics: topics);
         let plain = call(at, 8, plain).await.topics[0].partitions[0].error_code;
         [plain, call(at, 5, in_transaction).await.topics[0].partitions[0].error_code].map(said)
     }

@@ -173,7 +173,7 @@ async fn requests_of_one_kind_of_group_leave_the_other_kind_alone() {
         let topics =
             one!(txn_offset_commit_request::TxnOffsetCommitRequestTopic, name: name("t"), partitions: offset);
         let request = with!(TxnOffsetCommitRequest, transactional_id: name("x"), producer_id: producer.producer_id, producer_epoch: producer.producer_epoch,
-            group_id: name("q"), member_id: name(member), generation_id: epoch, topics: topics);
+            group_id: name("q"), member_id: name(member), generation_id_or_member_epoch: epoch, topics: topics);
         assert_eq!(said(call(&at, 5, request).await.topics[0].partitions[0].error_code), "GroupIdNotFound");
         let topics =
             one!(offset_delete_request::OffsetDeleteRequestTopic, name: name("t"), partitions: one!());

@@ -175,7 +175,7 @@ impl<S: ObjectStore> ObjectStore for Odd<S> {
             let delay = *self.head_delay.lock().unwrap();
             tokio::time::sleep(delay).await;
             let less = |left: u64| left.checked_sub(1);
-            if self.head_refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
+            if self.head_refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
                 return refused();
             }
         }
