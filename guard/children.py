@@ -8,9 +8,8 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
-T = TypeVar("T")
 # Long enough for a busy machine: nothing waits this long unless it hangs.
 SECONDS = 120
 PR_SET_PDEATHSIG = 1
@@ -24,7 +23,7 @@ class Failure(Exception):
 @contextmanager
 def started(
     command: Sequence[str], folder: Path, environment: Mapping[str, str], output: IO[bytes] | int = subprocess.PIPE
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     parent = os.getpid()
 
     def prepare() -> None:
@@ -73,7 +72,7 @@ def output_of(command: Sequence[str], folder: Path, environment: Mapping[str, st
     return out
 
 
-def wait_for(what: str, attempt: Callable[[], T | None]) -> T:
+def wait_for[T](what: str, attempt: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + SECONDS
     while not (result := attempt()):
         if time.monotonic() > deadline:

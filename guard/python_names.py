@@ -24,7 +24,7 @@ def assigned(statement: ast.stmt) -> list[str]:
     match statement:
         case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
             return [name]
-        case ast.AnnAssign(target=ast.Name(id=name)):
+        case ast.AnnAssign(target=ast.Name(id=name)) | ast.TypeAlias(name=ast.Name(id=name)):
             return [name]
         case ast.Assign(targets=targets):
             return [target.id for target in targets if isinstance(target, ast.Name)]
@@ -85,6 +85,8 @@ class Package:
     def lineage(self, module: str, node: ast.ClassDef) -> Iterator[ast.ClassDef | str]:
         """A class and its bases; foreign ones by name."""
         yield node
+        if node.type_params:
+            yield "Generic"
         for base in node.bases:
             name = ast.unparse(base.value if isinstance(base, ast.Subscript) else base)
             *qualifier, last = name.split(".")

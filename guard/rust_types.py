@@ -19,7 +19,7 @@ def angled(parts: Iterable[str]) -> str:
 class Writer:
     """Writes within one item. Generic parameters are numbered, and all their bounds are in a sorted `where`."""
 
-    def __init__(self, name_of: Callable[[int], str], outer: "Writer | None" = None) -> None:
+    def __init__(self, name_of: Callable[[int], str], outer: Writer | None = None) -> None:
         self.name_of = name_of
         self.parameters: dict[str, str] = dict(outer.parameters) if outer else {}
         self.own_type: str | None = outer.own_type if outer else None

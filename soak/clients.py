@@ -52,7 +52,7 @@ class Client(threading.Thread):
     expected: tuple[type[Exception], ...] = ()
     # The topics that it needs, with their settings, and the clients that its constructor takes.
     topics: dict[str, str] = {}
-    needs: tuple[type["Client"], ...] = ()
+    needs: tuple[type[Client], ...] = ()
     # Whether it finds another node by itself, and so must work whenever the cluster is healthy.
     fails_over = False
     # The partitions or nodes that it uses. One that is stuck must not hide among the others.

@@ -37,7 +37,7 @@ class Worker(Client):
 
     pause, expected = 0.02, (kafka.KafkaException,)
 
-    def __init__(self, queue: "Queue", number: int, lifetime: float) -> None:
+    def __init__(self, queue: Queue, number: int, lifetime: float) -> None:
         super().__init__(queue.cluster)
         self.name, self.queue, self.errors, self.lifetime = f"worker {number}", queue, queue.errors, lifetime
         self.subscribe()

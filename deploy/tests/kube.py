@@ -26,7 +26,7 @@ def request(connection, method, path, body=None, headers=None):
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
         return response.status, response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

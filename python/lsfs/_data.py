@@ -1,21 +1,16 @@
 """Streams of bytes with marks, and states that are replaced as a whole."""
 
-from __future__ import annotations
-
 import io
 import operator
 import sys
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from collections.abc import Buffer, Callable
+from typing import Any, Self, Unpack
 
 from . import _lsfs
-from ._directory import Path, Reopening, T, Writer, absolute
+from ._directory import Path, Reopening, Writer, absolute
 from ._errors import Closed
 from ._records import settings
 from ._values import Mark, StreamOptions
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 
 class DataStream(Writer, io.RawIOBase):
@@ -47,7 +42,7 @@ class DataStream(Writer, io.RawIOBase):
     def _writing(self) -> _lsfs.DataStream:
         return self._native
 
-    def _alone(self, call: Callable[..., T], *arguments: object) -> T:
+    def _alone[T](self, call: Callable[..., T], *arguments: object) -> T:
         """A large write goes in pieces, and no other thread may come between them."""
         # In a forked child and after the exit, the thread that has the lock is gone.
         if not self._native.is_open or sys.is_finalizing():

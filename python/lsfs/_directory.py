@@ -6,12 +6,11 @@ import time
 import warnings
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, NoReturn, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, NoReturn, Protocol, Self
 
 from . import _lsfs
 
-Path: TypeAlias = "str | os.PathLike[str]"
-T = TypeVar("T")
+type Path = str | os.PathLike[str]
 
 # A follower looks again soon after a record, and seldom on an idle log.
 PAUSE_MIN, PAUSE_MAX = 0.001, 0.02
@@ -39,7 +38,7 @@ def inspect(path: Path) -> dict[str, Any]:
     return found
 
 
-def follow(take: Callable[[], list[T]], timeout: float | None) -> Iterator[list[T]]:
+def follow[T](take: Callable[[], list[T]], timeout: float | None) -> Iterator[list[T]]:
     """Yields all that `take` finds, until it has found nothing for `timeout` seconds."""
     while True:
         pause, begun = PAUSE_MIN, time.monotonic()
@@ -58,7 +57,7 @@ class _Writing(Protocol):
     def close(self) -> None: ...
 
 
-_writers: "weakref.WeakValueDictionary[int, Writer]" = weakref.WeakValueDictionary()
+_writers: weakref.WeakValueDictionary[int, Writer] = weakref.WeakValueDictionary()
 
 
 class Writer:
@@ -126,10 +125,7 @@ class _Reading(Protocol):
     def close(self) -> None: ...
 
 
-R = TypeVar("R", bound=_Reading)
-
-
-class Reopening(Generic[R]):
+class Reopening[R: _Reading]:
     """Reads a directory without a lock. It opens that again in a forked child."""
 
     def _open(self, path: Path, open: Callable[[str], R]) -> None:

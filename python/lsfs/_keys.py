@@ -1,21 +1,15 @@
 """Keys and values, by the rules of `dbm`: text is stored as UTF-8, and bytes come back."""
 
-from __future__ import annotations
-
-from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import Buffer, Callable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, Literal, Self, Unpack, overload
 
 from . import _lsfs
 from ._directory import Path, Reopening, Writer, absolute, follow
 from ._errors import Closed
-from ._values import Change, KvOptions, T, check_keywords
+from ._values import Change, KvOptions, check_keywords
 
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
-
-Data: TypeAlias = "str | Buffer"
-D = TypeVar("D")
+type Data = str | Buffer
 
 # Keys that a long scan takes at a time.
 CHUNK = 256
@@ -39,7 +33,7 @@ class _Values(ValuesView[Any]):
         return (value for _, value in self._mapping.range())
 
 
-class _Keys(Mapping[T, T]):
+class _Keys[T: (bytes, str)](Mapping[T, T]):
     """Reading, which stores, readers and snapshots do alike. Keys come in the order of their bytes."""
 
     _text: bool
@@ -58,7 +52,7 @@ class _Keys(Mapping[T, T]):
     @overload
     def get(self, key: Data, /) -> T | None: ...
     @overload
-    def get(self, key: Data, default: D, /) -> T | D: ...
+    def get[D](self, key: Data, default: D, /) -> T | D: ...
     def get(self, key: Data, default: Any = None, /) -> Any:
         return default if (value := self._keys().get(key)) is None else value.decode() if self._text else value
 
@@ -117,7 +111,7 @@ class _Keys(Mapping[T, T]):
         return chain.from_iterable(self._chunks(self._keys().scan(prefix, None, None, reverse, True)))
 
 
-class KvSnapshot(_Keys[T]):
+class KvSnapshot[T: (bytes, str)](_Keys[T]):
     """A store at one moment. The space of values that were overwritten since is kept until it is closed.
 
     >>> with lsfs.KvStore("keys") as keys, keys.snapshot() as before:
@@ -142,7 +136,7 @@ class KvSnapshot(_Keys[T]):
         self.close()
 
 
-class _Changing(_Keys[T]):
+class _Changing[T: (bytes, str)](_Keys[T]):
     def snapshot(self) -> KvSnapshot[T]:
         """The store as it is now.
 
@@ -225,7 +219,7 @@ class KvBatch:
             self._store._native.apply(changes, self._store._syncs)
 
 
-class KvStore(Writer, _Changing[T], MutableMapping[T, T]):
+class KvStore[T: (bytes, str)](Writer, _Changing[T], MutableMapping[T, T]):
     """A dictionary in a directory, which it creates. Each change is on the disk when it returns.
 
     With `text=True` keys and values come back as text. With `durability="buffer"` changes are on the disk only after
@@ -343,7 +337,7 @@ class KvStore(Writer, _Changing[T], MutableMapping[T, T]):
         self._native.compact()
 
 
-class KvReader(Reopening[_lsfs.Keys], _Changing[T]):
+class KvReader[T: (bytes, str)](Reopening[_lsfs.Keys], _Changing[T]):
     """Reads the durable keys of a store: beside its writer, in any process, without a lock. It can be pickled.
 
     >>> with lsfs.KvStore("keys") as keys:

@@ -1,17 +1,12 @@
 """The log of one Raft node. Most methods are those of the native class."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Self, Unpack, cast
+from collections.abc import Buffer, Iterable, Iterator
+from typing import Self, Unpack, cast
 
 from . import _lsfs
 from ._directory import Path, Writer, absolute
 from ._records import as_index, settings
 from ._values import ClusterConfig, ClusterNode, Entry, RaftSnapshot, RaftStatistics, StreamOptions
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 
 def fixed_entry(entry: Entry) -> Entry:

@@ -1,20 +1,14 @@
 """Streams of numbered records."""
 
-from __future__ import annotations
-
 import operator
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Buffer, Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, SupportsIndex, Unpack, overload
+from typing import Any, SupportsIndex, Unpack, overload
 
 from . import _lsfs
 from ._directory import Path, Reopening, Writer, absolute, follow, inspect
 from ._values import Record, StreamOptions, Verified, check_keywords
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
-
 
 # What the extension is given at a time.
 CHUNK_RECORDS, CHUNK_BYTES = 4096, 1 << 20

@@ -5,10 +5,9 @@ which takes a tenth of the import.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Generic, Literal, NamedTuple, TypedDict, TypeVar
+from typing import Literal, NamedTuple, TypedDict
 
 # What a store gives back.
-T = TypeVar("T", bytes, str)
 
 
 class Record(NamedTuple):
@@ -62,7 +61,7 @@ class Mark(NamedTuple):
     position: int
 
 
-class Change(NamedTuple, Generic[T]):
+class Change[T: (bytes, str)](NamedTuple):
     """A key was set, or removed if `value` is None. `changes(position)` goes on after it.
 
     >>> with lsfs.KvStore("keys") as keys:

@@ -12,27 +12,21 @@ first is done first, awaited or not. Cancelling a future does not take its call 
 of its bytes, so await some before millions are on their way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from asyncio import Future, get_running_loop
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterable, Mapping
+from collections.abc import AsyncIterator, Buffer, Callable, Collection, Generator, Iterable, Mapping
 from functools import partial, wraps
 from inspect import signature
 from itertools import count
 from typing import (
-    TYPE_CHECKING,
     Any,
     ClassVar,
     Concatenate,
-    Generic,
     Literal,
     NoReturn,
-    ParamSpec,
     Self,
-    TypeVar,
     Unpack,
     overload,
 )
@@ -45,9 +39,6 @@ from ._keys import Data, frozen
 from ._raft import fixed_entry
 from ._records import CHUNK_BYTES
 
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
-
 __all__ = [
     "DataReader",
     "DataStream",
@@ -59,10 +50,6 @@ __all__ = [
     "RecordStream",
     "inspect",
 ]
-
-B = TypeVar("B")
-T = TypeVar("T")
-P = ParamSpec("P")
 
 
 class _Port:
@@ -120,7 +107,7 @@ def _submit(submit: Callable[..., None], lane: _lsfs.Lane, *arguments: object) -
     return future
 
 
-def _fixed(argument: T) -> T:
+def _fixed[T](argument: T) -> T:
     """The argument with the bytes that its buffers have now."""
     fixed: Any = argument
     if isinstance(argument, lsfs.Entry):
@@ -137,7 +124,7 @@ def _fixed_snapshot(snapshot: lsfs.RaftSnapshot, chunks: Iterable[Buffer]) -> tu
     return snapshot._replace(about=_lsfs.frozen(snapshot.about)), chunks
 
 
-def _queued(method: Callable[Concatenate[B, P], T]) -> Callable[Concatenate[_Twin[B], P], Future[T]]:
+def _queued[B, **P, T](method: Callable[Concatenate[B, P], T]) -> Callable[Concatenate[_Twin[B], P], Future[T]]:
     """A method of the blocking class, as one that returns a future."""
 
     @wraps(method, assigned=["__name__"])
@@ -152,7 +139,7 @@ def _queued(method: Callable[Concatenate[B, P], T]) -> Callable[Concatenate[_Twi
     return queued
 
 
-class _Shown(Generic[T]):
+class _Shown[T]:
     """A property of the blocking class. Only that of a reader may read, a manifest at most."""
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -165,7 +152,7 @@ class _Shown(Generic[T]):
         raise AttributeError(f"{self.name} cannot be set")
 
 
-class _Items(AsyncIterator[T]):
+class _Items[T](AsyncIterator[T]):
     """What a function takes, beside later calls, until it has found nothing for `timeout` seconds.
 
     It is no generator, since a cancelled wait would end that.
@@ -195,7 +182,7 @@ class _Items(AsyncIterator[T]):
         return self._chunk.popleft()
 
 
-def _in_chunks(begin: Callable[[], Iterable[T]], size_of: Callable[[T], int]) -> Callable[[], list[T]]:
+def _in_chunks[T](begin: Callable[[], Iterable[T]], size_of: Callable[[T], int]) -> Callable[[], list[T]]:
     iterator, failures = iter(begin()), list[Exception]()
 
     def take() -> list[T]:
@@ -238,7 +225,7 @@ class _Opened:
             self.blocking.sync()
 
 
-class _Twin(Generic[B]):
+class _Twin[B]:
     """Has an object of the blocking class, and a lane on which that is called."""
 
     _of: ClassVar[Callable[..., Any]]
@@ -254,13 +241,13 @@ class _Twin(Generic[B]):
             raise lsfs.Closed(f"{self!r} is not open yet; use `async with`, or await it")
         return self._opened.blocking  # type: ignore[no-any-return]
 
-    def _call(self, function: Callable[..., T], /, *arguments: object, **keywords: object) -> Future[T]:
+    def _call[T](self, function: Callable[..., T], /, *arguments: object, **keywords: object) -> Future[T]:
         return _submit(_lsfs.Lane.call, self._lane, partial(function, *arguments, **keywords))
 
-    def _each(self, begin: Callable[[], Iterable[T]], size_of: Callable[[T], int]) -> AsyncIterator[T]:
+    def _each[T](self, begin: Callable[[], Iterable[T]], size_of: Callable[[T], int]) -> AsyncIterator[T]:
         return _Items(self._call(_in_chunks, begin, size_of))
 
-    def _synced(self, written: Future[T]) -> Future[T]:
+    def _synced[T](self, written: Future[T]) -> Future[T]:
         """Syncs after a write that has not. All writes that were queued meanwhile share that."""
         done: Future[T] = get_running_loop().create_future()
         opened = self._opened
@@ -310,10 +297,7 @@ class _Twin(Generic[B]):
         return f"lsfs.aio.{type(self).__name__}({self.path!r})"
 
 
-R = TypeVar("R", lsfs.RecordStream, lsfs.Reader)
-
-
-class _Records(_Twin[R]):
+class _Records[R: (lsfs.RecordStream, lsfs.Reader)](_Twin[R]):
     def read(self, index: int) -> Future[lsfs.Record]:
         """The record with this index. Negative ones count from the end."""
         return self._call(self.blocking.__getitem__, index)
@@ -467,20 +451,18 @@ class FinalData(_Twin[lsfs.FinalData]):
         return self._call(self.blocking.set, _lsfs.frozen(state))
 
 
-K = TypeVar("K", bound="lsfs.KvStore[Any] | lsfs.KvReader[Any]")
 # What a store gives back.
-V = TypeVar("V", bytes, str)
 
 
 def _size_of_pair(pair: tuple[Any, Any]) -> int:
     return len(pair[0]) + len(pair[1])
 
 
-class _Keys(_Twin[K], Generic[K, V]):
+class _Keys[K: lsfs.KvStore[Any] | lsfs.KvReader[Any], V: (bytes, str)](_Twin[K]):
     @overload
     def get(self, key: Data) -> Future[V | None]: ...
     @overload
-    def get(self, key: Data, default: T) -> Future[V | T]: ...
+    def get[T](self, key: Data, default: T) -> Future[V | T]: ...
     def get(self, key: Data, default: Any = None) -> Future[Any]:
         """The value of a key, or `default`."""
         return self._call(self.blocking.get, frozen(key), default)
@@ -521,7 +503,7 @@ class _KvBatch(lsfs.KvBatch):
             await self._twin._write(_lsfs.Keys.apply, changes)
 
 
-class KvStore(_Keys["lsfs.KvStore[Any]", V]):
+class KvStore[V: (bytes, str)](_Keys[lsfs.KvStore[Any], V]):
     """`lsfs.KvStore`. Changes in flight share syncs.
 
     >>> async def main():
@@ -543,7 +525,7 @@ class KvStore(_Keys["lsfs.KvStore[Any]", V]):
     def __init__(self, path: Path, *, text: bool = False, **options: Unpack[lsfs.KvOptions]) -> None:
         super().__init__(path, text=text, **options)
 
-    def _write(self, method: Callable[..., T], *arguments: object) -> Future[T]:
+    def _write[T](self, method: Callable[..., T], *arguments: object) -> Future[T]:
         store = self.blocking
         # The call holds the store, so that the sync of a dropped one comes after it.
         written = self._call(lambda: method(store._native, *arguments, False))
@@ -573,7 +555,7 @@ class KvStore(_Keys["lsfs.KvStore[Any]", V]):
     sync = _queued(lsfs.KvStore.sync)
 
 
-class KvReader(_Keys["lsfs.KvReader[Any]", V]):
+class KvReader[V: (bytes, str)](_Keys[lsfs.KvReader[Any], V]):
     """`lsfs.KvReader`.
 
     >>> async def main():

@@ -7,11 +7,9 @@ It is stricter than those, since Raft needs it: a term never goes back, a vote s
 `set_voted_for(None)`, and committed entries cannot be deleted.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from raftengine.api.log_api import LogAPI, LogRec, LogStats, RecordCode
 from raftengine.api.snapshot_api import SnapShot
@@ -23,7 +21,6 @@ from ._directory import Path, absolute
 
 __all__ = ["LsfsLog"]
 
-T = TypeVar("T")
 
 KINDS: dict[Any, Any] = {
     RecordCode.client_command: "command",
@@ -37,7 +34,7 @@ NO_COMMAND = b"\xff"
 CONFIG = "raftengine"
 
 
-def _filled(of: type[T], fields: dict[str, Any]) -> T:
+def _filled[T](of: type[T], fields: dict[str, Any]) -> T:
     """Its classes get and lose fields from version to version."""
     known = {field.name for field in dataclasses.fields(of)}  # type: ignore[arg-type]
     return of(**{name: value for name, value in fields.items() if name in known})

@@ -4,28 +4,23 @@
 at which it was opened. There is no event loop and no thread, so forked workers can use it.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Buffer, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 from urllib.parse import quote, urlencode
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
 from . import _lsfs
 from ._errors import Error, InvalidCertificate
-
-if TYPE_CHECKING:
-    from typing_extensions import Buffer
 
 __all__ = ["SeekFile", "SeekFileSystem"]
 
@@ -178,7 +173,7 @@ class SeekFileSystem(AbstractFileSystem):
             return answer
         try:
             said = str(json.loads(answer)["error"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise Error(f"{self._urls[0]} has answered {status} to {route}; is that a daemon of seekfs?") from None
         if status == 404:
             raise FileNotFoundError(errno.ENOENT, said, name)
@@ -411,7 +406,7 @@ class SeekFileSystem(AbstractFileSystem):
             asked, left = left[: len(part)], left[len(part) :]
             try:
                 found.update(zip((at for at, *_ in asked), self._readv(place, part), strict=True))
-            except (FileNotFoundError, Error):
+            except FileNotFoundError, Error:
                 for at, path, start, end in asked:
                     try:
                         found[at] = self._slice(infos[path], start, end)

@@ -26,7 +26,7 @@ fn schema() -> SchemaRef {
     Arc::new(Schema::new(columns.map(|(name, of)| Field::new(name, of, false)).to_vec()))
 }
 
-/// Python 3.11 has no name for the type of a capsule.
+/// Its type is `Any` in the released stubs.
 fn capsule<'py>(
     py: Python<'py>,
     value: impl Send + 'static,

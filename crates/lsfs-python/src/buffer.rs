@@ -15,7 +15,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyMemoryView, PyString};
 use pyo3::{type_hint_identifier, type_hint_union};
 
-const BUFFER: PyStaticExpr = type_hint_identifier!("typing_extensions", "Buffer");
+const BUFFER: PyStaticExpr = type_hint_identifier!("collections.abc", "Buffer");
 
 /// Anything with a buffer.
 pub(crate) enum Bytes {

@@ -33,7 +33,7 @@ impl FromPyObject<'_, '_> for Index {
             Err(error) if !error.is_instance_of::<PyOverflowError>(object.py()) => Err(error),
             _ => Err(PyIndexError::new_err(format!(
                 "there is no index {}: they go from 0 to 2**64 - 2",
-                &*object
+                *object
             ))),
         }
     }

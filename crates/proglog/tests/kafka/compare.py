@@ -2,7 +2,7 @@
 """Sends the same requests to Apache Kafka and to lsfs, and prints the differences that docs/kafka.md does not list.
 
 It fails for such a difference, for a listed one that is gone, and if too few of the core requests agree.
-It needs Python 3.11, Java 17, OpenSSL 3, LSFS (the program) and KAFKA_LIBS (the jars of bench/kafka/pom.xml),
+It needs Python 3.15, Java 25, OpenSSL 3, LSFS (the program) and KAFKA_LIBS (the jars of bench/kafka/pom.xml),
 and installs nothing. It starts each server on loopback, one after the other, with one node and with three.
 
 In comparison/, scenarios/ has the core requests, which are a fixed measure; new ones go into relatives/.

@@ -28,7 +28,7 @@ def minio():
         while server.poll() is None:
             try:
                 s3.list_buckets()
-            except (botocore.exceptions.ConnectionError, botocore.exceptions.ClientError):
+            except botocore.exceptions.ConnectionError, botocore.exceptions.ClientError:
                 time.sleep(0.1)
                 continue
             for bucket in ("seekfs", "raw", "versioned"):
