@@ -1,23 +1,8 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.FileInputStream;
-import java.io.IOException;
-import java.net.URI;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.nio.ByteBuffer;
-import java.security.KeyStore;
-import java.security.cert.CertificateFactory;
-import java.time.Duration;
-import java.util.Base64;
-import java.util.List;
-import java.util.Properties;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
-import java.util.regex.Pattern;
-import javax.net.ssl.SSLContext;
-import javax.net.ssl.TrustManagerFactory;
+import module java.base;
+import module java.net.http;
+
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -35,7 +20,7 @@ public final class Orders {
     static final String PAYMENT = """
         {"title": "Payment", "type": "object", "properties": {"cents": {"type": "integer"}}}""";
 
-    public static void main(String[] args) throws Exception {
+    static void main(String[] args) throws Exception {
         System.setProperty("org.slf4j.simpleLogger.defaultLogLevel", "warn");
         switch (args.length == 1 ? args[0] : "") {
             case "produce" -> produce();
@@ -87,7 +72,7 @@ public final class Orders {
                 records.forEach(record -> System.out.println(record.value()));
                 if (!records.isEmpty()) consumer.commitSync();
             }
-        } catch (WakeupException stopped) {
+        } catch (WakeupException _) {
             // Ctrl-C: the consumer has been closed, and has left its group.
         } finally {
             closed.complete(null);

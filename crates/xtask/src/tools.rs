@@ -1,4 +1,6 @@
 //! Installs the programs that the interop tests need: Debian's on the machine, and the clients in a folder of their own.
+//!
+//! Python, Go, Java, Maven and Node.js must be there: Debian's are too old.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +9,7 @@ use std::process::Command;
 use crate::system::{Result, enter_workspace, run, show};
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const DEBIAN: [(&str, &str); 21] = [
+const DEBIAN: [(&str, &str); 16] = [
     ("attr", "command -v getfattr"),
     ("bsdutils", "command -v script"),
     (
@@ -15,27 +17,22 @@ const DEBIAN: [(&str, &str); 21] = [
         r#"command -v "${CHROMIUM:-chromium}" || command -v chromium-browser || command -v google-chrome"#,
     ),
     ("curl", "command -v curl"),
-    ("default-jdk-headless", "command -v javac"),
     ("fuse3", "command -v fusermount3"),
     ("git", "command -v git"),
-    ("golang-go", "command -v go"),
     ("iproute2", "command -v ip"),
     ("jq", "command -v jq"),
     ("kcat", "command -v kcat"),
-    ("maven", "command -v mvn"),
     ("mmdebstrap", "command -v mmdebstrap"),
-    ("npm", "command -v npm"),
     ("openssl", "command -v openssl"),
     ("postgresql", "ls /usr/lib/postgresql/*/bin/initdb"),
     ("procps", "command -v pgrep"),
-    ("python3-venv", "python3 -c 'import ensurepip'"),
     ("rsync", "command -v rsync"),
     ("strace", "command -v strace"),
     ("util-linux", "command -v unshare"),
 ];
 
 /// Those that only the heavy tests need.
-const DEBIAN_HEAVY: [&str; 4] = ["chromium", "golang-go", "mmdebstrap", "postgresql"];
+const DEBIAN_HEAVY: [&str; 3] = ["chromium", "mmdebstrap", "postgresql"];
 
 const S3FS: &str = "s3fs>=2025.5";
 /// All but [`S3FS`] and boto3.
@@ -52,7 +49,7 @@ const POMS: [(&str, &str); 4] = [
     ("mirror-maker", "crates/lsfs-cli/tests/cli/mirror-maker.pom.xml"),
 ];
 const DEBEZIUM_POM: &str = "crates/lsfs-cli/tests/cli/debezium/pom.xml";
-const NPM: &str = "@kafkajs/confluent-schema-registry@3 kafkajs@2";
+const NPM: &str = "@kafkajs/confluent-schema-registry@4 kafkajs@2";
 const GO_MODULE: &str = "crates/proglog/tests/kafka/programs/go";
 
 #[derive(Clone, Copy, PartialEq)]

@@ -1,4 +1,4 @@
-<!-- Only for fetching the client and what it needs. -->
+<!-- Only for fetching the last client of Kafka 3, and what it needs. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>proglog</groupId>
@@ -8,7 +8,7 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-clients</artifactId>
-      <version>3.9.1</version>
+      <version>3.9.2</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
