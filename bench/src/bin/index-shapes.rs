@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use lsfs::io::{Disk, FileMap, OpenMode, OsDisk};
-use redb::{Database, ReadableDatabase, TableDefinition};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Look-ups of each shape, after as many that warm it.
