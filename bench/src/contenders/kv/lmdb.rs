@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use heed::types::Bytes;
-use heed::{Database, Env, EnvFlags, EnvOpenOptions, RoTxn, WithTls};
+use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, WithTls};
 
 use super::{KeyReader, KeyValue, KvPlan, ScanTally, copy_into};
 use crate::kv_data::Key;
@@ -33,15 +33,16 @@ pub fn open(dir: &Path, plan: &KvPlan, view: View) -> Result<Box<dyn KeyValue>> 
         }
         options.open(dir)?
     };
-    let mut begun = env.write_txn()?;
-    let database = env.create_database(&mut begun, None)?;
-    begun.commit()?;
+    let created = env.create_databases_and_commit(env.write_txn()?, |opener, begun| {
+        opener.create_database(begun, None).map(CommitOrAbort::<_, ()>::Commit)
+    })?;
+    let database = created.unwrap_commit();
     Ok(Box::new(Lmdb { env, database, view }))
 }
 
 struct Lmdb {
     env: Env,
-    database: Database<Bytes, Bytes>,
+    database: Database<'static, Bytes, Bytes>,
     view: View,
 }
 
@@ -119,7 +120,7 @@ impl KeyReader for NewestReader<'_> {
 }
 
 struct KeptReader<'a> {
-    database: Database<Bytes, Bytes>,
+    database: Database<'static, Bytes, Bytes>,
     begun: RoTxn<'a, WithTls>,
 }
 
