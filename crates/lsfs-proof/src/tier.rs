@@ -64,7 +64,8 @@ pub fn has_programs(programs: &[&str]) -> bool {
 /// If the test is not where cargo has built it.
 pub fn installed(name: &str) -> Option<PathBuf> {
     let program = env::current_exe().expect("a test knows its program");
-    let path = program.ancestors().nth(3).expect("it is in target/PROFILE/deps").join("tools").join(name);
+    let target = program.ancestors().nth(6).expect("it is in target/PROFILE/build/PACKAGE/HASH/out");
+    let path = target.join("tools").join(name);
     if !path.exists() {
         lacks(&path.display().to_string());
         return None;

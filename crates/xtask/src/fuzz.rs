@@ -166,7 +166,7 @@ fn build(profile: &str, build_dir: &Path, fuzz_dir: &Path) -> Result<Vec<FuzzTar
     let mut targets = Vec::new();
     for (folder, program) in programs.lines().filter_map(|line| line.split_once('\t')) {
         let integration_test =
-            integration_tests.iter().find(|name| program.contains(&format!("/deps/{name}-")));
+            integration_tests.iter().find(|name| program.contains(&format!("/out/{name}-")));
         let listed = run(Command::new(program).args(["--list", "fuzz"]))?;
         let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
         targets.extend(tests.filter(|test| !NOT_TARGETS.contains(test)).map(|test| FuzzTarget {
