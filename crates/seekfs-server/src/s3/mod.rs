@@ -17,8 +17,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
@@ -56,10 +57,29 @@ impl NameValidation for AnyName {
     }
 }
 
+/// These say how a request is signed and framed, so they stay even if its signature does not name them.
+const FRAMING_HEADERS: [&str; 4] =
+    ["x-amz-content-sha256", "x-amz-date", "x-amz-decoded-content-length", "x-amz-trailer"];
+
+/// The defaults of `s3s` refuse requests that released versions accept.
+fn config() -> S3Config {
+    let mut config = S3Config::default();
+    // Every write takes the custom route. The store limits its size, or `chunked` does.
+    config.custom_route_max_body_size = None;
+    config.aws_chunked_stream_max_chunk_size = usize::MAX;
+    // For presigned URLs. `prepare_signature` refuses it in a header.
+    config.enable_sig_v2 = true;
+    config.presigned_url_max_expires_secs = u32::MAX;
+    config.operation_id_routing = false;
+    config.unsigned_amz_header_allowlist = FRAMING_HEADERS.map(String::from).into();
+    config
+}
+
 /// Answers every request as S3 does. It is meant as the fallback of other routes.
 pub fn router(buckets: Buckets, gate: Arc<dyn Gate>) -> Router {
     let door = Door { buckets: Arc::new(buckets), gate };
     let mut builder = S3ServiceBuilder::new(door.clone());
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config()))));
     builder.set_validation(AnyName);
     builder.set_auth(door.clone());
     builder.set_access(door.clone());
@@ -103,10 +123,21 @@ fn join_lists(headers: &mut HeaderMap) {
     }
 }
 
+/// Proxies and browsers add headers, for which `s3s` would refuse a request. `check_write` has refused those that change a write.
+fn drop_unsigned_headers(request: &mut Request) {
+    let unsigned = pass::unsigned_headers(request).into_iter();
+    let dropped: Vec<HeaderName> =
+        unsigned.filter(|name| !FRAMING_HEADERS.contains(&name.as_str())).cloned().collect();
+    for name in dropped {
+        request.headers_mut().remove(name);
+    }
+}
+
 impl Door {
     /// Takes a signature away that nobody can check: clients sign with whatever keys they find.
     fn prepare_signature(&self, request: &mut Request) -> S3Result<()> {
         if self.gate.checks_signatures() {
+            drop_unsigned_headers(request);
             // It would be good for ever.
             let is_old = |shown: &header::HeaderValue| shown.as_bytes().starts_with(b"AWS ");
             // Without the hash, s3s would wait for the body before it checks the signature.
@@ -136,13 +167,11 @@ impl Door {
         Ok(())
     }
 
-    /// Says with what to sign, where `s3s` has only a code.
+    /// Says with what to sign, where `s3s` has only the general message of AWS.
     fn advise(&self, refusal: s3s::HttpResponse) -> s3s::HttpResponse {
-        let is_bare = refusal
-            .body()
-            .bytes()
-            .is_some_and(|xml| xml.ends_with(b"<Code>SignatureDoesNotMatch</Code></Error>"));
-        let advised = is_bare
+        let general = S3Error::new(S3ErrorCode::SignatureDoesNotMatch).to_http_response();
+        let is_general = general.is_ok_and(|general| general.body().bytes() == refusal.body().bytes());
+        let advised = is_general
             .then(|| s3_error!(SignatureDoesNotMatch, "the signature is wrong; {}", self.gate.advice()));
         advised.and_then(|advised| advised.to_http_response().ok()).unwrap_or(refusal)
     }

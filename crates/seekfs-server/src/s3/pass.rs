@@ -91,9 +91,13 @@ fn passed_on(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// A header for the store that the signature of a request leaves out. Who holds a presigned link must not choose a key or a storage class.
-/// Signatures of version 2 name no headers, and cover all of these.
 fn unsigned_header(request: &Request) -> Option<&HeaderName> {
-    let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
+    unsigned_headers(request).into_iter().find(|name| is_passed_on(name))
+}
+
+/// The `x-amz-*` headers that the signature of a request leaves out. Signatures of version 2 name no headers, and cover all of these.
+pub(super) fn unsigned_headers(request: &Request) -> Vec<&HeaderName> {
+    let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
     let of_link =
         query.iter().filter(|(name, _)| name == "X-Amz-SignedHeaders").map(|(_, names)| names.as_str());
     // As `s3s` reads it: an access key need not be ASCII.
@@ -103,10 +107,7 @@ fn unsigned_header(request: &Request) -> Option<&HeaderName> {
     let lists: Vec<&str> = of_link.chain(of_header.filter_map(|rest| rest.split(',').next())).collect();
     let is_signed =
         |name: &HeaderName| lists.iter().all(|names| names.split(';').any(|signed| name == signed));
-    request
-        .headers()
-        .keys()
-        .find(|name| name.as_str().starts_with("x-amz-") && is_passed_on(name) && !is_signed(name))
+    request.headers().keys().filter(|name| name.as_str().starts_with("x-amz-") && !is_signed(name)).collect()
 }
 
 impl Door {

@@ -23,6 +23,7 @@ fn files_are_read_with_ranges_conditions_and_versions() {
         (etag, "300000", 0)
     );
     assert_eq!(server.get(new).body, b"new\n");
+    assert_eq!(server.get(&format!("{new}?x-id=Whatever")).body, b"new\n");
     for version in ["1", "v-1", "good"] {
         assert!(server.get(&format!("{new}?versionId={version}")).body == bytes, "{version}");
     }

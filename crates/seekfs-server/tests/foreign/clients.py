@@ -156,11 +156,17 @@ def signatures(url):
         assert refusal(s3.delete_object, Bucket=bucket, Key="1/1")[0] == 403, (bucket, code)
     assert refusal(unsigned.list_buckets) == (403, "AccessDenied")
 
-    for version in ["s3v4", "s3"]:
+    # A link may last longer than a week, and pass a proxy that adds headers.
+    month = client(url, "my_data", "its-secret", signature_version="s3v4").generate_presigned_url(
+        "get_object", {"Bucket": "my_data", "Key": "1/1"}, ExpiresIn=30 * 86400
+    )
+    assert urllib.request.urlopen(urllib.request.Request(month, headers={"x-amz-cf-id": "1"})).read() == expected
+
+    for version, added in [("s3v4", [({"x-amz-acl": "private", "x-amz-cf-id": "1"}, 200)]), ("s3", [])]:
         link = client(url, "*", "for-others", signature_version=version).generate_presigned_url(
             "put_object", {"Bucket": "raw", "Key": "linked", "ContentType": "text/plain"}
         )
-        for more, status in [({}, 200), ({"x-amz-storage-class": "GLACIER"}, 403)]:
+        for more, status in [({}, 200), ({"x-amz-storage-class": "GLACIER"}, 403), *added]:
             request = urllib.request.Request(link, b"x", {"content-type": "text/plain", **more}, method="PUT")
             try:
                 assert urllib.request.urlopen(request).status == status
