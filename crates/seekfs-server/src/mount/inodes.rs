@@ -164,10 +164,10 @@ impl Inodes {
     }
 
     /// As many numbers as there are inodes beyond a limit.
-    pub(super) fn beyond(&self, limit: usize) -> Vec<u64> {
+    pub(super) fn beyond(&self, limit: usize) -> Vec<INodeNo> {
         let is_closed = |node: &Node| !matches!(node, Node::File(file) if file.open.is_some());
         let closed = self.0.iter().filter(|(_, (node, _))| is_closed(node));
-        closed.map(|(number, _)| number.0).take(self.0.len().saturating_sub(limit)).collect()
+        closed.map(|(number, _)| *number).take(self.0.len().saturating_sub(limit)).collect()
     }
 
     /// Notes that the kernel has forgotten an inode so many times.

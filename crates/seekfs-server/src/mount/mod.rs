@@ -93,10 +93,7 @@ impl Mount {
             Err(reason) => format!("this process answers all reads: {reason}"),
         };
         let upkeep = match shown.bucket {
-            Some(_) => {
-                let device = session.as_fd().try_clone_to_owned().map_err(refused)?;
-                Some(runtime.spawn(prune::keep_few(Arc::clone(&files), device)))
-            }
+            Some(_) => Some(runtime.spawn(prune::keep_few(Arc::clone(&files), session.notifier()))),
             None => options.follow.then(|| runtime.spawn(Arc::clone(&shown).follow(session.notifier()))),
         };
         let (unmounter, (ended, running)) = (session.unmount_callable(), io::pipe().map_err(refused)?);
