@@ -3,6 +3,7 @@
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
+use crate::error::last_cause;
 use crate::manifest::File;
 
 /// An object in a listing.
@@ -53,8 +54,8 @@ impl Listing {
         // The page of some other server must not pass for an empty bucket.
         let xml = str::from_utf8(xml).ok().filter(|xml| xml.contains("<ListBucketResult"));
         let xml = xml.ok_or("the answer is no listing of S3; check the endpoint")?;
-        let mut listing: Listing =
-            quick_xml::de::from_str(xml).map_err(|error| format!("the listing cannot be read: {error}"))?;
+        let mut listing: Listing = quick_xml::de::from_str(xml)
+            .map_err(|error| format!("the listing cannot be read: {}", last_cause(&error)))?;
         if listing.encoding_type == "url" {
             let keys = listing.contents.iter_mut().map(|object| &mut object.key);
             for name in keys.chain(listing.common_prefixes.iter_mut().map(|folder| &mut folder.prefix)) {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::bucket::{Bucket, query_of};
 use super::s3::S3Options;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, last_cause};
 use crate::layout::{is_of_file, namespace_prefix};
 
 #[derive(Default, Deserialize)]
@@ -55,7 +55,7 @@ async fn abort_listed(bucket: &Bucket, prefix: &str, own: &str, older_than: Dura
             answer.headers().get(DATE).and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
         let now = date.unwrap_or_else(Timestamp::now).as_second();
         let listed: UploadListing = quick_xml::de::from_reader(&bucket.body_of(answer).await?[..])
-            .map_err(|error| Error::broken(own, error))?;
+            .map_err(|error| Error::broken(own, last_cause(&error)))?;
         for ListedUpload { key, upload_id, initiated } in &listed.upload {
             let age = initiated.parse().map_or(0, |begun: Timestamp| (now - begun.as_second()).max(0));
             if key.starts_with(own)
