@@ -104,6 +104,8 @@ impl Compression {
                 let info = FrameInfo::new().block_mode(BlockMode::Independent).block_size(BlockSize::Max64KB);
                 let mut encoder = FrameEncoder::with_frame_info(info, out);
                 encoder.write_all(raw)?;
+                // Otherwise a frame of one block would have its content size, which is 8 bytes more.
+                encoder.flush()?;
                 encoder.finish()?;
             }
             Compression::Zstd => {
@@ -133,14 +135,7 @@ impl Compression {
                 read_to_limit(flate2::bufread::MultiGzDecoder::new(stored), limit_bytes, out)
             }
             Compression::Snappy => decompress_snappy(stored, limit_bytes, out),
-            Compression::Lz4 => {
-                let mut rest = stored;
-                read_to_limit(FrameDecoder::new(&mut rest), limit_bytes, out)?;
-                match rest.len() {
-                    0 => Ok(()),
-                    more => Err(DecompressFault::Invalid(format!("{more} bytes follow the LZ4 frame"))),
-                }
-            }
+            Compression::Lz4 => decompress_lz4(stored, limit_bytes, out),
             Compression::Zstd => {
                 read_to_limit(zstd::stream::read::Decoder::with_buffer(stored)?, limit_bytes, out)
             }
@@ -165,6 +160,46 @@ fn read_to_limit(
         }
     }
     Err(DecompressFault::OverLimit(limit_bytes))
+}
+
+fn decompress_lz4(stored: &[u8], limit_bytes: usize, out: &mut Vec<u8>) -> Result<(), DecompressFault> {
+    let mut rest = stored;
+    read_to_limit(Lz4Blocks { frame: stored, decoder: FrameDecoder::new(&mut rest) }, limit_bytes, out)?;
+    match rest.len() {
+        0 => Ok(()),
+        more => Err(DecompressFault::Invalid(format!("{more} bytes follow the LZ4 frame"))),
+    }
+}
+
+/// Reads an LZ4 frame, even one whose producer has not closed it: released versions accept and store those.
+struct Lz4Blocks<'a, R: Read> {
+    frame: &'a [u8],
+    decoder: FrameDecoder<R>,
+}
+
+impl<R: Read> Read for Lz4Blocks<'_, R> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        match self.decoder.read(buf) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && lacks_end_mark(self.frame) => Ok(0),
+            read => read,
+        }
+    }
+}
+
+/// Whether an LZ4 frame has whole blocks, and no end mark after them.
+fn lacks_end_mark(frame: &[u8]) -> bool {
+    const IS_UNCOMPRESSED: u32 = 1 << 31;
+    let [0x04, 0x22, 0x4D, 0x18, flags, ..] = frame else { return false };
+    let [content_size, dictionary_id, block_checksum] =
+        [(0x08, 8), (0x01, 4), (0x10, 4)].map(|(flag, bytes)| if flags & flag == 0 { 0 } else { bytes });
+    let mut rest = frame.get(7 + content_size + dictionary_id..);
+    while let Some((size, after)) = rest.and_then(<[u8]>::split_first_chunk) {
+        rest = match u32::from_le_bytes(*size) {
+            0 => None,
+            size => after.get((size & !IS_UNCOMPRESSED) as usize + block_checksum..),
+        };
+    }
+    rest.is_some()
 }
 
 fn decompress_snappy(stored: &[u8], limit_bytes: usize, out: &mut Vec<u8>) -> Result<(), DecompressFault> {
@@ -244,8 +279,30 @@ mod tests {
 
     #[test]
     fn lz4_blocks_are_independent() {
-        let stored = compressed(Compression::Lz4, &[7; 200_000]);
-        assert_eq!(stored[..6], [0x04, 0x22, 0x4D, 0x18, 0x60, 0x40], "magic, flags, largest block");
+        for bytes in [100, 200_000] {
+            let stored = compressed(Compression::Lz4, &vec![7; bytes]);
+            assert_eq!(stored[..6], [0x04, 0x22, 0x4D, 0x18, 0x60, 0x40], "magic, flags, largest block");
+        }
+    }
+
+    #[test]
+    fn an_lz4_frame_may_lack_its_end_mark_but_no_part_of_a_block() {
+        for (raw, is_checked) in [(&b"x"[..], false), (&[7; 1000], false), (&[7; 1000], true)] {
+            let info = FrameInfo::new().block_checksums(is_checked).content_checksum(is_checked);
+            let info = info.content_size(is_checked.then_some(raw.len() as u64));
+            let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+            encoder.write_all(raw).unwrap();
+            encoder.flush().unwrap();
+            let stored = encoder.finish().unwrap();
+            let (first_block, end_mark) =
+                if is_checked { (15, stored.len() - 8) } else { (7, stored.len() - 4) };
+            for cut in first_block + 4..=stored.len() {
+                let mut out = Vec::new();
+                let read = Compression::Lz4.decompress(&stored[..cut], LIMIT_BYTES, &mut out).map(|()| out);
+                let is_whole = (end_mark..end_mark + 4).contains(&cut) || cut == stored.len();
+                assert_eq!(read.ok().as_deref(), is_whole.then_some(raw), "{cut} of {}", stored.len());
+            }
+        }
     }
 
     #[test]
