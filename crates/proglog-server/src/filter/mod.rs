@@ -4,6 +4,7 @@
 
 mod compare;
 mod escapes;
+mod whitespace;
 mod words;
 
 use std::collections::HashMap;
@@ -382,7 +383,8 @@ impl VariableResolver for Clock {
 
 impl Expression {
     fn parse(text: &str) -> Result<Expression, String> {
-        let mut tree = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(text).map_err(|wrong| {
+        let text = whitespace::standardize(text);
+        let mut tree = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&text).map_err(|wrong| {
             let first = wrong.errors.first().map(|error| (error.pos.1.max(1), error.msg.as_str()));
             let (column, reason) = first.unwrap_or((1, "it is empty"));
             let reason = reason.trim_start_matches("Syntax error: ");
@@ -556,6 +558,19 @@ mod tests {
     }
 
     #[test]
+    fn a_string_literal_may_have_line_breaks() {
+        for filter in [
+            "value == 'a\\\\\nb\"'",
+            "value == \"a\\\\\nb\\\"\"",
+            "value == r'a\\\nb\"'",
+            "value == '''a\\\\\nb\"''' // it's\n && r'\\' != '\r'",
+            "value\x0B!=\x0B'' && '\x0B'.matches('\\\\v')",
+        ] {
+            assert_eq!(apply(filter, "a\\\nb\""), Ok(true), "{filter}");
+        }
+    }
+
+    #[test]
     fn cells_are_compared_as_what_they_spell() {
         let row = r#"{"id": "1002", "price": " 9.50", "cost": "10", "paid": "TRUE", "n": 7, "day": "2027-01-03", "ids": ["4"]}"#;
         for (filter, is_wanted) in [
@@ -690,6 +705,7 @@ mod tests {
             r#"value.contains("A-1") && !key.matches("^1")"#,
             "items.exists(item, item.count > 1) && items.all(item, item.sku in ['A-1'])",
             "offset + 1 == 10",
+            "key != 'a\nb' && key != r\"\n\" // it's",
         ];
         for seed in seeds {
             assert_eq!(apply(seed, ORDER), Ok(true), "{seed}");
