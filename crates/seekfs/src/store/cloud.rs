@@ -23,6 +23,8 @@ pub fn open_cloud(url: &str, retries: Option<Retries>) -> Result<Arc<dyn ObjectS
         #[cfg(feature = "gcs")]
         "gs" => {
             let builder = object_store::gcp::GoogleCloudStorageBuilder::from_env().with_url(whole);
+            // Batches need the JSON API, which an endpoint or a proxy may lack. All other requests use the XML API.
+            let builder = builder.with_disable_bulk_delete(true);
             let root = builder.with_http_connector(transport).with_retry(retries).build()?;
             super::open_prefix(Arc::new(root), &prefix)
         }
