@@ -4,10 +4,10 @@ The native part of lsfs. Only the package itself uses it.
 """
 
 from _typeshed import SupportsGetItem
+from collections.abc import Buffer
 from lsfs._values import Entry
 from os import PathLike
-from typing import Any, SupportsFloat, SupportsIndex, final
-from typing_extensions import Buffer, disjoint_base
+from typing import Any, SupportsFloat, SupportsIndex, disjoint_base, final
 
 __all__ = ["Batch", "BatchCursor", "Connection", "Cursor", "DataReader", "DataStream", "Feed", "FinalData", "Keys", "Lane", "Port", "RaftLog", "Records", "Scan", "Settings", "SnapshotWriter", "finish_calls", "forget_unfinished", "frozen", "inspect", "read_state", "verify", "version"]
 

@@ -72,7 +72,7 @@ def test_a_wheel_without_the_command_says_how_to_get_it_and_hides_none():
 
 def pythons():
     found = {}
-    for minor in range(11, 20):
+    for minor in range(15, 20):
         pyenv = glob.glob(os.path.expanduser(f"~/.pyenv/versions/3.{minor}.*/bin/python"))
         for path in filter(None, [*pyenv, shutil.which(f"python3.{minor}")]):
             # pyenv has commands for versions that are not chosen.
