@@ -130,7 +130,7 @@ pub(crate) fn is_denied(error: &object_store::Error) -> bool {
         || [401, 403].into_iter().any(|status| names_status(&last_cause(error), status))
 }
 
-/// A failed listing has its status only in a private type of `object_store`, so the text is all there is.
+/// A generic error has its status only in a private type of `object_store`, so the text is all there is.
 fn names_status(cause: &str, status: u16) -> bool {
     // The body follows the status, and a gateway may quote its backend's status there.
     let head = refusal::sentence_in(cause).and_then(|body| cause.strip_suffix(body)).unwrap_or(cause);
@@ -157,7 +157,6 @@ impl Error {
             let cause = last_cause(&error);
             if let Some(sentence) = refusal::sentence_in(&cause) {
                 match &mut error {
-                    // A listing reports every failure so.
                     Generic { .. } if names_status(&cause, 403) => {
                         error = PermissionDenied { path: key.to_string(), source: sentence.into() };
                     }

@@ -131,6 +131,8 @@ pub fn open_s3(options: &S3Options) -> Result<Arc<dyn ObjectStore>> {
         .with_http_connector(transport)
         .with_retry(retry_config(options.retries))
         .with_region(&options.region)
+        // The requests of `Bucket` would go to another host.
+        .with_use_dualstack_endpoint(false)
         .with_bucket_name(bucket);
     // Without one, the builder knows Amazon's other styles of address. An empty variable it would take for an endpoint.
     let is_empty = |key| builder.get_config_value(key).is_some_and(|url| url.is_empty());

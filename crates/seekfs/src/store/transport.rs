@@ -203,6 +203,11 @@ fn in_steps(body: HttpRequestBody, heard: LastHeard) -> impl Stream<Item = Resul
     })
 }
 
+fn is_listing(request: &HttpRequest) -> bool {
+    let mut parameters = request.uri().query().unwrap_or_default().split('&');
+    parameters.any(|parameter| parameter == "list-type=2" || parameter == "comp=list")
+}
+
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -216,7 +221,12 @@ impl HttpService for Transport {
                 let mut response = HttpResponse::new(refusal.to_string().into());
                 // By its status, a missing bucket would be a missing object, and a wrong region would be temporary.
                 let is_final = refusal.cause().is_some() && refusal.status != StatusCode::UNAUTHORIZED;
-                *response.status_mut() = if is_final { StatusCode::FORBIDDEN } else { refusal.status };
+                *response.status_mut() = match refusal.status {
+                    _ if is_final => StatusCode::FORBIDDEN,
+                    // As from a proxy. It says nothing of any object, so it must not count as damage.
+                    StatusCode::NOT_FOUND if is_listing(&request) => StatusCode::BAD_REQUEST,
+                    status => status,
+                };
                 return Ok(response);
             }
         };
@@ -255,6 +265,32 @@ mod tests {
             assert_eq!(is_unknown_issuer(&HttpError::new(HttpErrorKind::Connect, wrapped)), expected);
         }
         assert!(!is_unknown_issuer(&Error::other("UnknownIssuer")));
+    }
+
+    #[tokio::test]
+    async fn a_listing_that_is_not_found_is_no_missing_object() {
+        use std::io::{BufRead, BufReader, Write};
+
+        use object_store::ObjectStore;
+        use object_store::aws::AmazonS3Builder;
+
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for mut connection in listener.incoming().map_while(Result::ok).take(2) {
+                BufReader::new(&connection).lines().map_while(Result::ok).find(String::is_empty);
+                let answer = b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+                connection.write_all(answer).unwrap();
+            }
+        });
+        let builder = AmazonS3Builder::new().with_endpoint(endpoint).with_bucket_name("data");
+        let builder = builder.with_access_key_id("dummy").with_secret_access_key("dummy");
+        let store = builder.with_http_connector(Transport::new(None, &[], None).unwrap()).build().unwrap();
+        let listing = crate::Error::store("")(store.list_with_delimiter(None).await.unwrap_err());
+        assert!(listing.is_temporary() && !listing.is_damage(), "{listing}");
+        assert!(listing.to_string().contains("404"), "{listing}");
+        let object = store.get_opts(&"a".into(), Default::default()).await.unwrap_err();
+        assert!(crate::Error::store("a")(object).is_damage());
     }
 
     #[tokio::test(start_paused = true)]
