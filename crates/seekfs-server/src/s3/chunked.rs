@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use super::text;
 
 /// The most that S3 takes in one request.
-const BYTES_MAX: u64 = 5 << 30;
+pub(super) const BYTES_MAX: u64 = 5 << 30;
 /// So much stays in memory, and is read back at a time.
 const STEP_BYTES: usize = 1 << 20;
 const LINE_BYTES_MAX: usize = 1024;

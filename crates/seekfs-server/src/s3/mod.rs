@@ -66,7 +66,8 @@ fn config() -> S3Config {
     let mut config = S3Config::default();
     // Every write takes the custom route. The store limits its size, or `chunked` does.
     config.custom_route_max_body_size = None;
-    config.aws_chunked_stream_max_chunk_size = usize::MAX;
+    // A signed chunk is in memory until its signature is checked.
+    config.aws_chunked_stream_max_chunk_size = usize::try_from(chunked::BYTES_MAX).unwrap_or(usize::MAX);
     // For presigned URLs. `prepare_signature` refuses it in a header.
     config.enable_sig_v2 = true;
     config.presigned_url_max_expires_secs = u32::MAX;
