@@ -568,6 +568,7 @@ mod tests {
         ] {
             assert_eq!(apply(filter, "a\\\nb\""), Ok(true), "{filter}");
         }
+        assert!(apply("value == '''a\n'", "").is_err());
     }
 
     #[test]
