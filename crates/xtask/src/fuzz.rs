@@ -13,8 +13,9 @@ use crate::tiers::{NAME_PROGRAMS, PRODUCT};
 use crate::tools::apt_install;
 
 /// Ordinary tests with `fuzz` in their path.
-const NOT_TARGETS: [&str; 3] = [
+const NOT_TARGETS: [&str; 4] = [
     "fuzz::a_forged_watermark_is_damage_that_is_found_at_once",
+    "fuzz::a_value_with_one_wrong_byte_is_a_misfit_if_it_is_no_json",
     "fuzz_segments::inputs_that_once_showed_defects_pass",
     "values::each_fuzzed_value_becomes_a_row",
 ];
