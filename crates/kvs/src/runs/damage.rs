@@ -29,13 +29,22 @@ pub(crate) struct LogDamage {
 }
 
 impl LogDamage {
-    pub(super) fn add(&mut self, index: &dyn LookUp, skipped: &SkippedDamage, error: Error) -> Skipped {
+    /// The checksums confirm the first `intact_bytes` of the skipped command.
+    pub(super) fn add(
+        &mut self,
+        index: &dyn LookUp,
+        skipped: &SkippedDamage,
+        intact_bytes: usize,
+        error: Error,
+    ) -> Skipped {
         self.is_there = true;
         let end = LogPlace::new(skipped.segment, skipped.positions.end as u32);
         // If the index has the command, a look-up of its key meets the damage. One that does not was for a wrong key, or
         // the key has a later command.
-        let is_right = |(key, pointer): &(&[u8], Pointer)| {
-            LogPlace::of(*pointer) >= index.indexed_end() || index.check_last(key).is_err()
+        let is_right = |(key, pointer): &(&[u8], Pointer)| match LogPlace::of(*pointer) < index.indexed_end()
+        {
+            true => index.check_last(key).is_err(),
+            false => is_intact(key, skipped, intact_bytes),
         };
         let command = unverified_key(skipped).filter(is_right).map(|(key, pointer)| (key.to_vec(), pointer));
         if command.is_none() {
@@ -44,4 +53,11 @@ impl LogDamage {
         }
         Skipped { end, command }
     }
+}
+
+/// Whether the damage lies behind the key, which is a part of the skipped body: by its checksums, or since the disk says where it is.
+fn is_intact(key: &[u8], skipped: &SkippedDamage, intact_bytes: usize) -> bool {
+    skipped.unverified.as_ref().is_some_and(|(_, body)| {
+        key.as_ptr_range().end <= body[..intact_bytes].as_ptr_range().end || !body.is_readable_to(body.len())
+    })
 }

@@ -89,7 +89,7 @@ impl ReaderRuns {
         }
         let mut damage = state.damage.clone();
         let skip = |entries: &mut Entries, error| match entries.skip_damage()? {
-            Some(skipped) => Ok(damage.add(&**index, &skipped, error)),
+            Some(skipped) => Ok(damage.add(&**index, &skipped, entries.intact_bytes(&skipped)?, error)),
             None => Err(error),
         };
         let part = gather(log, end_of(&state.parts), None, usize::MAX, skip)?.part;

@@ -247,6 +247,23 @@ fn a_large_list_needs_no_lock_and_is_read_from_runs() {
 }
 
 #[test]
+fn a_damaged_key_does_not_bring_its_older_value_back() {
+    for places in [&["bbbnewer"][..], &["newer", "bbb"]] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let options = kvs::Options { background: false, ..Default::default() };
+        let store = kvs::KvStore::open_with(dir, options).unwrap();
+        for (key, value) in [("bbb", "older"), ("bbb", "newer"), ("d", "four")] {
+            store.put(key, value).unwrap();
+        }
+        drop(store);
+        places.iter().for_each(|text| damage(dir, text));
+        kvs(dir, &["list"]).fails(4, &["data-00001.seg"]).expect(4, "d\tfour\n");
+        assert_eq!(kvs(dir, &["dump"]).fails(4, &["data-00001.seg"]).stdout().lines().count(), 1);
+    }
+}
+
+#[test]
 fn of_a_small_store_with_a_damaged_value_the_rest_is_printed() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

@@ -13,6 +13,8 @@ const WIDE_BYTES: usize = 16;
 const WIDE_COVERED_BYTES: usize = WIDE_BYTES;
 /// Bytes of a narrow header with a short body.
 const SHORT_BYTES: usize = 9;
+/// Bytes that the checksum of a short frame covers after its body: the segment's id, the position and the header.
+pub(super) const SHORT_CHECKSUM_SUFFIX_BYTES: usize = 16 + SHORT_BYTES - 4;
 /// Bytes of a narrow header with a longer body, before its piece checksums.
 const NARROW_BYTES: usize = SHORT_BYTES + 4;
 /// In a packed segment, a body with fewer bytes than this is short: one checksum covers header and body.
@@ -319,7 +321,7 @@ impl FrameIdentity {
     /// position is known.
     #[inline]
     fn short_checksum(&self, position: u64, covered: &[u8; SHORT_BYTES - 4], body_checksum: u32) -> u32 {
-        let mut bytes = [0; 16 + SHORT_BYTES - 4];
+        let mut bytes = [0; SHORT_CHECKSUM_SUFFIX_BYTES];
         bytes[..8].copy_from_slice(&self.segment_id.to_le_bytes());
         bytes[8..16].copy_from_slice(&position.to_le_bytes());
         bytes[16..].copy_from_slice(covered);

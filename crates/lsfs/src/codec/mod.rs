@@ -14,6 +14,7 @@ mod compression;
 mod file_header;
 mod footer;
 mod frame;
+mod frame_damage;
 mod index_entry;
 pub(crate) mod layout;
 mod manifest;
@@ -36,6 +37,7 @@ pub use frame::{
     FrameHeader, FrameIdentity, FrameLayout, SHORT_BODY_BYTES_END, check_pieces, piece_checksums,
     piece_checksums_of,
 };
+pub(crate) use frame_damage::intact_body_bytes;
 pub use index_entry::{INDEX_ENTRY_BYTES, IndexEntry};
 pub(crate) use manifest::lost_range_of;
 pub use manifest::{Manifest, ManifestFault, SegmentEntry};

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::codec::{FrameFault, FrameHeader, Pointer};
+use crate::codec::{FrameFault, FrameHeader, Pointer, intact_body_bytes};
 use crate::error::{Error, Result};
 use crate::segment_set::options::PAGE_BYTES;
 use crate::segment_set::segment::{
@@ -194,6 +194,18 @@ impl Entries {
         let positions = from..self.position;
         let unverified = read_unverified(&*self.source, &segment, positions.clone())?;
         Ok(Some(SkippedDamage { segment: segment.number, positions, unverified }))
+    }
+
+    /// How many bytes at the start of an [unverified](SkippedDamage::unverified) body its checksums still confirm. They
+    /// do so for whole pieces of 64 KiB, and up to a single wrong byte. Call it before the next entry is read.
+    ///
+    /// # Errors
+    /// If the segment cannot be read.
+    pub fn intact_bytes(&self, skipped: &SkippedDamage) -> Result<usize> {
+        let segment = self.segment.as_ref().filter(|segment| segment.number == skipped.segment);
+        let (Some(segment), Some(_)) = (segment, &skipped.unverified) else { return Ok(0) };
+        let frame = self.source.window(segment, skipped.positions.clone())?;
+        Ok(intact_body_bytes(&frame, &segment.identity()?, skipped.positions.start))
     }
 }
 
