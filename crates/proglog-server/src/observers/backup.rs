@@ -176,7 +176,9 @@ impl LogObserver for Copying {
         let mut cursor = progress.cursor().clone();
         self.check_topic(progress)?;
         let mut has = self.offsets_in(&cursor).to_vec();
-        has.iter_mut().zip(&progress.rewound_to).for_each(|(has, end)| *has = (*has).min(*end));
+        if let Some(has) = progress.rewound.and_then(|partition| has.get_mut(partition)) {
+            *has = 0;
+        }
         cursor.offsets.iter_mut().zip(has).for_each(|(next, has)| *next = (*next).max(has));
         if cursor != self.kept {
             self.write_batch()?;

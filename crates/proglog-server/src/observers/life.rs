@@ -1,17 +1,20 @@
 //! One life of an observer: from its saved state until it fails or is stopped.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
 use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_restores};
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
-use proglog_wire::batch::Batches;
+use proglog_wire::batch::{BatchHeader, Batches};
 
+use super::divergence::{LastBatch, Position};
 use super::freshness::Freshness;
 use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
-use super::source;
+use super::source::{self, READ_BYTES};
 use super::tombstones::{Milestone, is_late};
 use crate::filter::Candidate;
 
@@ -110,6 +113,8 @@ struct Life {
     /// Those of the node, once they are read.
     restores: Option<Vec<String>>,
     milestone: Milestone,
+    /// The partitions that were found to continue its cursor.
+    verified: BTreeSet<usize>,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -131,15 +136,8 @@ pub(super) fn live(
         now.caught_up_ms.get_or_insert(post.node.now_ms());
     }
     let is_careful = post.seen().failure.is_some();
-    let progress = Progress {
-        post,
-        life,
-        stop_asked,
-        now,
-        confirmed_ms: None,
-        wants_check: false,
-        rewound_to: Vec::new(),
-    };
+    let progress =
+        Progress { post, life, stop_asked, now, confirmed_ms: None, wants_check: false, rewound: None };
     Life {
         observer,
         progress,
@@ -150,6 +148,7 @@ pub(super) fn live(
         is_idle: false,
         restores: None,
         milestone: Milestone::default(),
+        verified: BTreeSet::new(),
     }
     .run()
 }
@@ -270,7 +269,7 @@ impl Life {
                 if cursor.topic_id.is_some() {
                     self.observer.change_topic()?;
                 }
-                cursor.offsets = offsets;
+                (cursor.offsets, cursor.last_batches) = (offsets, Vec::new());
                 self.milestone = Milestone::default();
                 self.progress.now.caught_up_ms = self.observer.needs_tombstones().then(|| post.node.now_ms());
                 self.progress.now.missed_tombstones = false;
@@ -278,6 +277,10 @@ impl Life {
             (cursor.cluster_id, cursor.topic_id) = (identity.cluster_id.clone(), Some(topic.id));
         }
         cursor.offsets.resize(topic.partitions as usize, 0);
+        // A cursor that was lowered has lost its last batch.
+        for (last, next) in cursor.last_batches.iter_mut().zip(&cursor.offsets) {
+            last.take_if(|last| last.next_offset() > *next);
+        }
         self.progress.now.cursor = cursor;
         Ok(Ok(topic))
     }
@@ -310,7 +313,7 @@ impl Life {
 
     /// Gives each partition a turn. One that cannot be read holds up no other.
     fn read_all(&mut self, topic: Topic, obstacle: &mut Option<String>) -> Result<(), ObserverError> {
-        let (named, mut is_at_end) = ((self.progress.topic().to_string(), topic.id), true);
+        let mut is_at_end = true;
         let wants_check = std::mem::take(&mut self.progress.wants_check);
         // First, so that the ends are no older than the check.
         let confirmed_ms = self.freshness.poll(&self.progress.post, &topic, wants_check);
@@ -319,20 +322,16 @@ impl Life {
         let needs_tombstones = self.observer.needs_tombstones();
         let has_tombstones = needs_tombstones && topic.settings.compacts();
         let all_ends = self.ask(|node| source::ends(node, topic.id, topic.partitions))?;
-        self.rewind_if_restored(topic, &all_ends)?;
-        for (partition, ends) in all_ends.iter().cloned().enumerate() {
+        for (partition, ends) in all_ends.iter().enumerate() {
             // Before the first record of a partition, it has no key that a tombstone could delete.
             let next = self.progress.cursor().offsets[partition];
             let has_keys = has_tombstones && next > 0;
             if has_keys && ends.as_ref().is_ok_and(|(start, _)| *start > next) {
                 self.note_missed_tombstones();
             }
-            let read = match ends.map(|(start, end)| (self.skip(partition, start, end), end)) {
-                Ok((offset, end)) if offset >= end => continue,
-                Ok((offset, end)) => self
-                    .ask(|node| source::read(node, named.clone(), partition, offset))?
-                    .map(|batches| (batches, end)),
-                Err(reason) => Err(reason),
+            let read = match ends {
+                Ok(ends) => self.read(&topic, partition, *ends)?.map(|batches| (batches, ends.1)),
+                Err(reason) => Err(reason.clone()),
             };
             is_at_end &= match read {
                 Ok((batches, end)) => {
@@ -353,29 +352,80 @@ impl Life {
         Ok(())
     }
 
-    /// Rewinds a cursor that is beyond the end of a partition on a single node, where no lagging replica can explain that.
-    fn rewind_if_restored(&mut self, topic: Topic, seen: &[source::Ends]) -> Result<(), ObserverError> {
-        let before = &self.progress.now.cursor.offsets;
-        let is_ahead = before.iter().zip(seen).any(|(next, ends)| matches!(ends, Ok((_, end)) if next > end));
-        if !is_ahead || self.progress.post.node.meta().read(|state| state.nodes().len() > 1) {
-            return Ok(());
+    /// The next batches of a partition with these ends. There are none at its end, and after a rewind.
+    fn read(
+        &mut self,
+        topic: &Topic,
+        partition: usize,
+        (start, end): (i64, i64),
+    ) -> Result<Result<Bytes, String>, ObserverError> {
+        let offset = self.skip(partition, start, end);
+        if offset >= end {
+            // A lagging replica also explains a cursor beyond the end, so a leader that does not answer is no obstacle.
+            if offset > end {
+                let _asks_again = self.rewind_if_diverged(topic, partition, (start, end))?;
+            }
+            return Ok(Ok(Bytes::new()));
         }
-        // This read is linearizable, and includes open transactions.
-        let Ok(ends) = self.ask(|node| source::offsets_of(node, topic, Start::End))? else { return Ok(()) };
-        let after: Vec<i64> = before.iter().zip(&ends).map(|(next, end)| (*next).min(*end)).collect();
-        if after != *before {
+        let named = (self.progress.topic().to_string(), topic.id);
+        let batches = match self.ask(|node| source::read(node, named, partition, offset, READ_BYTES))? {
+            Ok(batches) => batches,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        // Offsets are reused only after a restart or an election.
+        let epoch = BatchHeader::decode(&batches).ok().map(|first| first.leader_epoch);
+        if self.verified.contains(&partition)
+            && epoch == self.last_batch(partition).map(LastBatch::leader_epoch)
+        {
+            return Ok(Ok(batches));
+        }
+        let is_rewound = self.rewind_if_diverged(topic, partition, (start, end))?;
+        Ok(is_rewound.map(|is_rewound| if is_rewound { Bytes::new() } else { batches }))
+    }
+
+    fn last_batch(&self, partition: usize) -> Option<LastBatch> {
+        self.progress.cursor().last_batches.get(partition).copied().flatten()
+    }
+
+    /// Rewinds the cursor if the partition has lost records before it. Returns whether it has.
+    fn rewind_if_diverged(
+        &mut self,
+        topic: &Topic,
+        partition: usize,
+        ends: (i64, i64),
+    ) -> Result<Result<bool, String>, ObserverError> {
+        let before = self.progress.cursor().offsets[partition];
+        let position = Position {
+            topic_name: self.progress.topic().to_string(),
+            topic: topic.clone(),
+            partition,
+            next_offset: before,
+            last_batch: self.last_batch(partition),
+        };
+        let diverged_at = match self.ask(|node| position.diverged_at(node, ends))? {
+            Ok(diverged_at) => diverged_at,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        if before <= ends.1 {
+            self.verified.insert(partition);
+        }
+        if let Some(after) = diverged_at {
+            let observer = self.progress.name();
             tracing::warn!(
-                observer = self.progress.name(),
-                ?before,
-                ?after,
-                "rewound a cursor that was beyond the end; replay the observer if records were written since the restore"
+                observer,
+                partition,
+                before,
+                after,
+                "rewound a cursor, since the partition has lost records before it"
             );
-            self.progress.now.cursor.offsets = after;
-            self.progress.rewound_to = ends;
+            let cursor = &mut self.progress.now.cursor;
+            cursor.offsets[partition] = after;
+            cursor.last_batches.get_mut(partition).and_then(Option::take);
+            self.progress.rewound = Some(partition);
             self.save()?;
-            self.progress.rewound_to.clear();
+            self.progress.rewound = None;
         }
-        Ok(())
+        Ok(Ok(diverged_at.is_some()))
     }
 
     /// Passes over records that were deleted, or are too many. Returns the next offset.
@@ -435,7 +485,12 @@ impl Life {
                 self.pass_gap(header.next_offset() - next, is_at_risk);
             }
             next = next.max(header.next_offset());
-            self.progress.now.cursor.offsets[partition] = next;
+            let Cursor { offsets, last_batches, .. } = &mut self.progress.now.cursor;
+            offsets[partition] = next;
+            if header.record_count > 0 {
+                last_batches.resize(offsets.len(), None);
+                last_batches[partition] = Some(LastBatch::of(header));
+            }
         }
         Ok(next)
     }

@@ -12,6 +12,7 @@ mod analytics;
 mod backup;
 mod counts;
 mod delivery;
+mod divergence;
 mod field;
 mod forward;
 mod freshness;

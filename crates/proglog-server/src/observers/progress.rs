@@ -13,6 +13,8 @@ use proglog_node::api::{ObserverInfo, ObserverState};
 use proglog_node::node::{Node, OBSERVERS_DIR};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::divergence::LastBatch;
+
 /// An observer has this long to finish its record and save its cursor.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
 /// What the operator is told of an observer that may have missed tombstones.
@@ -58,6 +60,8 @@ pub struct Cursor {
     pub(super) offsets: Vec<i64>,
     /// The restores of the node that the offsets allow for. After any other one, they may be those of lost records.
     pub(super) restores: BTreeSet<String>,
+    /// By partition. If it has another batch there, it has reused offsets.
+    pub(super) last_batches: Vec<Option<LastBatch>>,
 }
 
 /// A cursor in formats that name their fields.
@@ -70,6 +74,8 @@ struct NamedFields {
     offsets: Vec<i64>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     restores: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    last_batches: Vec<Option<LastBatch>>,
 }
 
 /// Binary formats may go by position, so they keep the released fields. After a restore, such a cursor is rewound at each start.
@@ -82,6 +88,8 @@ struct PositionalFields {
     offsets: Vec<i64>,
     #[serde(skip)]
     restores: BTreeSet<String>,
+    #[serde(skip)]
+    last_batches: Vec<Option<LastBatch>>,
 }
 
 impl Serialize for Cursor {
@@ -284,8 +292,8 @@ pub struct Progress {
     pub(super) confirmed_ms: Option<i64>,
     /// The observer waits for a later confirmation.
     pub(super) wants_check: bool,
-    /// During the save that follows a rewind: the ends of the partitions, beyond which offsets are reused.
-    pub(super) rewound_to: Vec<i64>,
+    /// During the save that follows a rewind: the partition whose offsets are reused from the cursor on.
+    pub(super) rewound: Option<usize>,
 }
 
 impl Progress {

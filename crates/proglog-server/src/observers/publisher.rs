@@ -175,7 +175,7 @@ impl LogEventPublisher {
                 let restores = stored_restores(post.node.env(), post.node.dir())?.into_iter().collect();
                 let saved = Saved {
                     topic: name,
-                    cursor: Cursor { cluster_id, topic_id, replays, offsets, restores },
+                    cursor: Cursor { cluster_id, topic_id, replays, offsets, restores, ..Cursor::default() },
                     caught_up_ms: Some(post.node.now_ms()),
                     ..Saved::default()
                 };

@@ -9,7 +9,7 @@ use proglog_node::meta::Topic;
 use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault, Reader};
 
 /// So much of one partition is read before the next one has its turn.
-const READ_BYTES: usize = 1 << 20;
+pub(super) const READ_BYTES: usize = 1 << 20;
 
 /// The first offset of a partition and the one after its last, or why they are not known.
 pub(super) type Ends = Result<(i64, i64), String>;
@@ -64,12 +64,13 @@ pub(super) async fn offsets_of(node: Arc<Node>, topic: Topic, start: Start) -> R
     offsets.buffered(ENDS_AT_ONCE).try_collect().await
 }
 
-/// Whole batches from an offset on.
+/// Whole batches from an offset on: at least one, and up to about `bytes`.
 pub(super) async fn read(
     node: Arc<Node>,
     (name, id): (String, u32),
     partition: usize,
     offset: i64,
+    bytes: usize,
 ) -> Result<Bytes, String> {
     let reader = node.router().reader(&name, partition as i32).await.map_err(|fault| fault.to_string())?;
     if find(&node, &name)?.is_none_or(|topic| topic.id != id) {
@@ -79,5 +80,5 @@ pub(super) async fn read(
     if matches!(&reader, Reader::Local(replica) if !replica.group().promised().is_kept()) {
         return Err("the replica on this node is still recovering".to_string());
     }
-    reader.peek(offset, READ_BYTES).await.map_err(|error| error.to_string())?
+    reader.peek(offset, bytes).await.map_err(|error| error.to_string())?
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use proglog::api::{ObserverInfo, ObserverState};
+use proglog::api::{ObserverInfo, ObserverState, RecoverPartition};
 use proglog::batch::{NewRecord, RecordHeader};
 use proglog::client::{Client, FetchedRecord, ProducerOptions, Start};
 use proglog::filter::Candidate;
@@ -635,6 +635,104 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
         is(&publisher, "backup", |info| info.offsets == [45] && info.report["records"] == 55).await;
         publisher.stop().await;
         running.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_gets_the_records_that_reuse_offsets_after_the_rollback_of_a_snapshot() {
+    // The epoch after the rollback is below, at or above that of the lost records.
+    for (starts_before, starts_after) in [(2, 0), (0, 0), (0, 2)] {
+        for written in [5, 30] {
+            let dir = tempfile::tempdir().unwrap();
+            let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
+            let run = async |dir: &Path, starts: usize, numbers: std::ops::Range<u64>| {
+                for _ in 0..starts {
+                    let running = Running::start(dir).await;
+                    produce(&running.address(), 0..0).await;
+                    let topic = running.node.meta().read(|state| state.topic(TOPIC).unwrap().clone());
+                    until("a leader", async || running.node.router().describe(&topic, 0).await.is_ok()).await;
+                    running.stop().await;
+                }
+                let running = Running::start(dir).await;
+                produce(&running.address(), numbers).await;
+                running
+            };
+            let back_up = async |running: Running, offset: i64, records: u64| {
+                let publisher = LogEventPublisher::new(running.node.clone());
+                let backup = Backup { dir: dir.path().join("backup") };
+                publisher.add("backup", ObserverOptions::of(TOPIC), move |_| backup.open()).unwrap();
+                is(&publisher, "backup", |info| {
+                    info.offsets == [offset] && info.report["records"] == records
+                })
+                .await;
+                publisher.stop().await;
+                running.stop().await;
+            };
+            run(&lost, 0, 0..10).await.stop().await;
+            super::golden::copy(&lost, &old);
+            back_up(run(&lost, starts_before, 10..20).await, 20, 20).await;
+            back_up(run(&old, starts_after, 20..20 + written).await, 10 + written as i64, 20 + written).await;
+            // A restart alone rewinds nothing.
+            back_up(run(&old, 0, 99..100).await, 11 + written as i64, 21 + written).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_gets_the_records_that_reuse_offsets_after_cluster_recover() {
+    for written in [5, 30] {
+        let dir = tempfile::tempdir().unwrap();
+        let observe = |running: &Running| {
+            let publisher = LogEventPublisher::new(running.node.clone());
+            let backup = Backup { dir: dir.path().join("backup") };
+            publisher.add("backup", ObserverOptions::of(TOPIC), move |_| backup.open()).unwrap();
+            publisher
+        };
+        let mut nodes = super::cluster::start(dir.path(), 3).await;
+        let addresses: Vec<String> = nodes.iter().map(|running| running.nodes_address.clone()).collect();
+        nodes[0]
+            .node
+            .create_topic(TOPIC, 1, vec![("retention.ms".into(), "-1".into())], false)
+            .await
+            .unwrap();
+        produce(&nodes[0].address(), 0..10).await;
+        let lagging = nodes.pop().unwrap();
+        let has_ten = || {
+            let id = lagging.node.meta().read(|state| Some(state.topic(TOPIC)?.id))?;
+            Some(lagging.node.replicas().partition_of(id, 0).ok()?.next_offset() == 10)
+        };
+        until("the third replica", async || has_ten() == Some(true)).await;
+        lagging.stop().await;
+        produce(&nodes[0].address(), 10..20).await;
+        let publisher = observe(&nodes[0]);
+        is(&publisher, "backup", |info| info.offsets == [20]).await;
+        publisher.stop().await;
+        stop_all(nodes).await;
+
+        // The two that had the last records lose them, and what they had acknowledged of all but the metadata log.
+        for data in ["1", "2"].map(|number| dir.path().join(number)) {
+            fs::remove_dir_all(data.join("topics")).unwrap();
+            fs::remove_dir_all(data.join("promises/saved")).unwrap();
+            let pages = fs::read_dir(data.join("promises")).unwrap().map(|page| page.unwrap().path());
+            pages.filter(|page| !page.ends_with("0.page")).for_each(|page| fs::remove_file(page).unwrap());
+        }
+        let restarts = (1..).zip(&addresses).map(async |(number, address): (u32, _)| {
+            let data = dir.path().join(number.to_string());
+            Running::join_at(address, &data, &format!("n{number}"), &[]).await.unwrap()
+        });
+        let nodes = futures_util::future::join_all(restarts).await;
+        let publisher = observe(&nodes[0]);
+        let mut recover = RecoverPartition::default();
+        (recover.topic, recover.apply) = (TOPIC.to_string(), true);
+        let admin = nodes[0].node.admin();
+        until("the recovery", async || admin.recover_partition(recover.clone()).await.is_ok()).await;
+        produce(&nodes[0].address(), 20..20 + written).await;
+        is(&publisher, "backup", |info| {
+            info.offsets == [10 + written as i64] && info.report["records"] == 20 + written
+        })
+        .await;
+        publisher.stop().await;
+        stop_all(nodes).await;
     }
 }
 
