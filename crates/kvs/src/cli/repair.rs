@@ -104,7 +104,9 @@ fn in_words(left_out: &[LeftOut]) -> String {
             positions.start, positions.end
         )
     };
-    left_out.iter().map(line).collect()
+    let doubt = "if the damage has changed a key, the real one is lost or goes back instead of the one that is named\n";
+    let has_names = left_out.iter().any(|left_out| left_out.key.is_some());
+    left_out.iter().map(line).chain(has_names.then(|| doubt.to_string())).collect()
 }
 
 fn as_json(left_out: &[LeftOut]) -> Vec<Value> {

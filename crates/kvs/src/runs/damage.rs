@@ -13,6 +13,8 @@ use crate::log::{LogPlace, unverified_key};
 pub(crate) trait LookUp: Send + Sync + Debug {
     /// The index or a hint has all commands before this place.
     fn indexed_end(&self) -> LogPlace;
+    /// Whether a look-up has met damage after that place.
+    fn has_unindexed_damage(&self) -> bool;
     /// Fails if the last command of a key is damaged, or may be.
     fn check_last(&self, key: &[u8]) -> Result<()>;
 }
@@ -40,11 +42,11 @@ impl LogDamage {
         self.is_there = true;
         let end = LogPlace::new(skipped.segment, skipped.positions.end as u32);
         // If the index has the command, a look-up of its key meets the damage. One that does not was for a wrong key, or
-        // the key has a later command.
-        let is_right = |(key, pointer): &(&[u8], Pointer)| match LogPlace::of(*pointer) < index.indexed_end()
-        {
-            true => index.check_last(key).is_err(),
-            false => is_intact(key, skipped, intact_bytes),
+        // the key has a later command. But later damage that no hint covers fails the look-up of any key.
+        let is_right = |(key, pointer): &(&[u8], Pointer)| {
+            let is_indexed = LogPlace::of(*pointer) < index.indexed_end();
+            (!is_indexed || index.check_last(key).is_err())
+                && (is_indexed && !index.has_unindexed_damage() || is_intact(key, skipped, intact_bytes))
         };
         let command = unverified_key(skipped).filter(is_right).map(|(key, pointer)| (key.to_vec(), pointer));
         if command.is_none() {

@@ -260,7 +260,26 @@ fn a_damaged_key_does_not_bring_its_older_value_back() {
         places.iter().for_each(|text| damage(dir, text));
         kvs(dir, &["list"]).fails(4, &["data-00001.seg"]).expect(4, "d\tfour\n");
         assert_eq!(kvs(dir, &["dump"]).fails(4, &["data-00001.seg"]).stdout().lines().count(), 1);
+        let planned = kvs(dir, &["repair", "--dry-run"]).fails(4, &[]).stdout();
+        assert!(planned.contains("if the damage has changed a key"), "{planned}");
     }
+}
+
+#[test]
+fn later_damage_does_not_confirm_a_damaged_key_that_the_index_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, killed) = (dir.path().join("store"), dir.path().join("killed"));
+    let store =
+        kvs::KvStore::open_with(&dir, kvs::Options { background: false, ..Default::default() }).unwrap();
+    store.put("bbb", "older").unwrap();
+    store.put("bbb", "newer").unwrap();
+    store.checkpoint().unwrap();
+    store.put("c", "three").unwrap();
+    store.put("d", "four").unwrap();
+    copy(&dir, &killed);
+    damage(&killed, "bbbnewer");
+    damage(&killed, "three");
+    kvs(&killed, &["list"]).fails(4, &["data-00001.seg"]).expect(4, "d\tfour\n");
 }
 
 #[test]
