@@ -179,7 +179,13 @@ impl LogObserver for Copying {
         if let Some(has) = progress.rewound.and_then(|partition| has.get_mut(partition)) {
             *has = 0;
         }
-        cursor.offsets.iter_mut().zip(has).for_each(|(next, has)| *next = (*next).max(has));
+        for (partition, (next, has)) in cursor.offsets.iter_mut().zip(has).enumerate() {
+            if has > *next {
+                *next = has;
+                cursor.last_batches.resize(cursor.last_batches.len().max(partition + 1), None);
+                cursor.last_batches[partition] = self.kept.last_batches.get(partition).copied().flatten();
+            }
+        }
         if cursor != self.kept {
             self.write_batch()?;
             let topic = source::find(&progress.post.node, progress.topic()).ok().flatten();

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use proglog_node::meta::Topic;
-use proglog_node::node::{Node, PartitionFault};
+use proglog_node::node::Node;
 use proglog_wire::batch::BatchHeader;
 use serde::{Deserialize, Serialize};
 
 use super::source;
 
 /// The leader epoch, the next offset and the checksum of the last batch that an observer has read in a partition.
+/// Compaction and aborts rewrite batches, so only one with all its records has a checksum here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LastBatch(i32, i64, u32);
+pub(super) struct LastBatch(i32, i64, Option<u32>);
 
 impl LastBatch {
     pub(super) fn of(header: &BatchHeader) -> LastBatch {
-        LastBatch(header.leader_epoch, header.next_offset(), header.checksum)
+        let is_whole = !header.delete_horizon && header.record_count > header.last_offset_delta;
+        LastBatch(header.leader_epoch, header.next_offset(), is_whole.then_some(header.checksum))
     }
 
     pub(super) fn leader_epoch(self) -> i32 {
@@ -26,12 +28,12 @@ impl LastBatch {
         self.1
     }
 
-    /// Whether `found`, which is read at its last offset, is another batch. Compaction and aborts remove and rewrite batches, but keep their epochs.
-    fn is_replaced_by(self, found: &BatchHeader, is_compacted: bool) -> bool {
-        let is_whole = !is_compacted && !found.delete_horizon && found.record_count > found.last_offset_delta;
-        found.base_offset < self.next_offset()
-            && found.record_count > 0
-            && (found.leader_epoch != self.leader_epoch() || is_whole && LastBatch::of(found) != self)
+    /// Whether `found`, which is read at its last offset, is another batch. One that only fills a gap proves nothing.
+    fn is_replaced_by(self, found: &BatchHeader) -> bool {
+        let LastBatch(epoch, next_offset, checksum) = LastBatch::of(found);
+        let is_same = (epoch, next_offset) == (self.0, self.1)
+            && checksum.zip(self.2).is_none_or(|(new, old)| new == old);
+        !is_same && found.base_offset < self.1 && (found.record_count > 0 || found.is_of_transaction())
     }
 }
 
@@ -53,26 +55,29 @@ impl Position {
         node: Arc<Node>,
         (start, end): (i64, i64),
     ) -> Result<Option<i64>, String> {
-        let mut is_replaced = false;
+        let mut replacement = None;
         if let Some(last) = self.last_batch.filter(|last| (start + 1..=end).contains(&last.next_offset())) {
-            let found = self.header_at(&node, last.next_offset() - 1).await?;
-            is_replaced =
-                found.is_some_and(|found| last.is_replaced_by(&found, self.topic.settings.compacts()));
+            // A batch that is damaged, or in a store that is down, must not hold up those after it.
+            let found = self.header_at(&node, last.next_offset() - 1).await.ok().flatten();
+            replacement = found.filter(|found| last.is_replaced_by(found));
         }
-        if !is_replaced && self.next_offset <= end {
+        if replacement.is_none() && self.next_offset <= end {
             return Ok(None);
         }
         // This read is linearizable, and includes open transactions.
         let (router, number) = (node.router(), self.partition as u32);
         let known = router.describe(&self.topic, number).await.map_err(|fault| fault.to_string())?;
-        if !is_replaced && self.next_offset <= known.next_offset {
+        if replacement.is_none() && self.next_offset <= known.next_offset {
             return Ok(None);
         }
-        // The present leader was elected after the loss, so its batches are new. So are those of epochs that the observer has not met.
-        let (_, term) =
-            router.leader_of(self.topic.id, number).ok_or_else(|| PartitionFault::NoLeader.to_string())?;
-        let first_new_epoch =
-            self.last_batch.map_or(i32::MAX, |last| last.leader_epoch().saturating_add(1)).min(term as i32);
+        // These epochs have begun after the loss. In a cluster, this node may not know the present one yet.
+        let is_alone = node.meta().read(|state| state.nodes().len() <= 1);
+        let new_epochs = [
+            self.last_batch.map(|last| last.leader_epoch().saturating_add(1)),
+            replacement.map(|found| found.leader_epoch),
+            router.leader_of(self.topic.id, number).filter(|_| is_alone).map(|(_, term)| term as i32),
+        ];
+        let first_new_epoch = new_epochs.into_iter().flatten().min().unwrap_or(i32::MAX);
         router.wait_for_replica((self.topic.id, number), known.next_offset).await?;
         let mut high = self.next_offset.min(known.next_offset);
         let mut low = known.start_offset.min(high);

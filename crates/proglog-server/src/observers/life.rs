@@ -115,6 +115,8 @@ struct Life {
     milestone: Milestone,
     /// The partitions that were found to continue its cursor.
     verified: BTreeSet<usize>,
+    /// When it may next verify those in which it has nothing to read. That asks their leaders, and must not slow the others.
+    verify_at: Instant,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -149,6 +151,7 @@ pub(super) fn live(
         restores: None,
         milestone: Milestone::default(),
         verified: BTreeSet::new(),
+        verify_at: Instant::now(),
     }
     .run()
 }
@@ -322,6 +325,7 @@ impl Life {
         let needs_tombstones = self.observer.needs_tombstones();
         let has_tombstones = needs_tombstones && topic.settings.compacts();
         let all_ends = self.ask(|node| source::ends(node, topic.id, topic.partitions))?;
+        let (begun, may_verify) = (Instant::now(), Instant::now() >= self.verify_at);
         for (partition, ends) in all_ends.iter().enumerate() {
             // Before the first record of a partition, it has no key that a tombstone could delete.
             let next = self.progress.cursor().offsets[partition];
@@ -330,7 +334,7 @@ impl Life {
                 self.note_missed_tombstones();
             }
             let read = match ends {
-                Ok(ends) => self.read(&topic, partition, *ends)?.map(|batches| (batches, ends.1)),
+                Ok(ends) => self.read(&topic, partition, *ends, may_verify)?.map(|batches| (batches, ends.1)),
                 Err(reason) => Err(reason.clone()),
             };
             is_at_end &= match read {
@@ -345,6 +349,9 @@ impl Life {
                 }
             };
         }
+        if may_verify {
+            self.verify_at = Instant::now() + SAVE_EVERY.max(10 * begun.elapsed());
+        }
         if needs_tombstones {
             self.milestone.advance(&mut self.progress.now, asked_ms, &all_ends, retention_ms);
         }
@@ -358,11 +365,15 @@ impl Life {
         topic: &Topic,
         partition: usize,
         (start, end): (i64, i64),
+        may_verify: bool,
     ) -> Result<Result<Bytes, String>, ObserverError> {
         let offset = self.skip(partition, start, end);
+        if offset > end {
+            self.verified.remove(&partition);
+        }
         if offset >= end {
             // A lagging replica also explains a cursor beyond the end, so a leader that does not answer is no obstacle.
-            if offset > end {
+            if may_verify && !self.verified.contains(&partition) {
                 let _asks_again = self.rewind_if_diverged(topic, partition, (start, end))?;
             }
             return Ok(Ok(Bytes::new()));
@@ -416,7 +427,7 @@ impl Life {
                 partition,
                 before,
                 after,
-                "rewound a cursor, since the partition has lost records before it"
+                "rewound a cursor, since the partition has lost records; after the rollback of a snapshot, replay the observer if the node has taken records without it"
             );
             let cursor = &mut self.progress.now.cursor;
             cursor.offsets[partition] = after;

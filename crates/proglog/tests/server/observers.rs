@@ -641,8 +641,9 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_gets_the_records_that_reuse_offsets_after_the_rollback_of_a_snapshot() {
     // The epoch after the rollback is below, at or above that of the lost records.
-    for (starts_before, starts_after) in [(2, 0), (0, 0), (0, 2)] {
-        for written in [5, 30] {
+    let cases = [(2, 0, &[5, 30][..]), (0, 0, &[5, 10, 30]), (0, 2, &[5, 30])];
+    for (starts_before, starts_after, counts) in cases {
+        for &written in counts {
             let dir = tempfile::tempdir().unwrap();
             let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
             let run = async |dir: &Path, starts: usize, numbers: std::ops::Range<u64>| {
@@ -671,7 +672,13 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_the_rollback_of_a_sn
             run(&lost, 0, 0..10).await.stop().await;
             super::golden::copy(&lost, &old);
             back_up(run(&lost, starts_before, 10..20).await, 20, 20).await;
-            back_up(run(&old, starts_after, 20..20 + written).await, 10 + written as i64, 20 + written).await;
+            let mut running = run(&old, starts_after, 20..20 + written).await;
+            if written > 10 && starts_after == 0 {
+                // The batch in the place of its last one tells the epoch of the new records, also after a later start.
+                running.stop().await;
+                running = run(&old, 0, 0..0).await;
+            }
+            back_up(running, 10 + written as i64, 20 + written).await;
             // A restart alone rewinds nothing.
             back_up(run(&old, 0, 99..100).await, 11 + written as i64, 21 + written).await;
         }
