@@ -4,8 +4,46 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use proglog_node::access::{Action, Caller, Resource};
+use proglog_node::node::Node;
+use proglog_wire::tls::ServerTls;
+
 use super::{RPC_PORT, from_here};
 use crate::cli::{Program, profile};
+
+/// The topic of the suggested commands.
+pub(super) const TOPIC: &str = "greetings";
+
+/// What the suggested commands must show to be allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Login {
+    Unneeded,
+    Certificate,
+    Token,
+    /// The node has not heard the ACLs of its cluster yet, or is another process.
+    Unknown,
+}
+
+impl Login {
+    /// What a client on this machine needs at a node's main port.
+    pub(super) async fn at(node: &Node, address: SocketAddr, tls: Option<&ServerTls>) -> Login {
+        if tls.is_some_and(ServerTls::has_ca) {
+            return Login::Certificate;
+        }
+        let anonymous = Caller { has_tls: tls.is_some(), ..Caller::anonymous(from_here(address)) };
+        // It waits for its policy file, but not for the other nodes, which may start after it.
+        let has_caught_up = node.meta().read(|state| node.membership().has_caught_up(state));
+        if !has_caught_up || !node.authorizer().knows_rules(&anonymous).await {
+            return Login::Unknown;
+        }
+        let may = |action| node.authorizer().permits(&anonymous, action, Resource::topic(TOPIC));
+        let exists = node.meta().read(|state| state.topic(TOPIC).is_some());
+        match may(Action::Produce) && may(Action::Consume) && (exists || may(Action::Create)) {
+            true => Login::Unneeded,
+            false => Login::Token,
+        }
+    }
+}
 
 /// What a server says when it is up.
 pub(super) struct Up<'a> {
@@ -18,6 +56,9 @@ pub(super) struct Up<'a> {
     /// Where other nodes reach it, if somebody has asked for that.
     pub(super) nodes: Option<&'a str>,
     pub(super) has_tls: bool,
+    pub(super) login: Login,
+    /// The topic of the suggested commands does not exist, and producers do not create it.
+    pub(super) lacks_topic: bool,
     /// Whether this process is the server.
     pub(super) is_here: bool,
 }
@@ -57,9 +98,19 @@ impl fmt::Display for Up<'_> {
         } else {
             format!(" --server {address}")
         };
-        writeln!(f, "In another terminal:")?;
-        writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server}{trust} greetings")?;
-        writeln!(f, "  {command} consume{server}{trust} greetings --follow\n")?;
+        let rights = ", as a user that may create, produce to and consume the topic";
+        let (who, login) = match self.login {
+            Login::Unneeded => ("", ""),
+            Login::Certificate => (rights, " --tls-cert-file CERT --tls-key-file KEY"),
+            Login::Token => (rights, " --token-file FILE"),
+            Login::Unknown => (", with your credentials if the node needs a login", ""),
+        };
+        writeln!(f, "In another terminal{who}:")?;
+        if self.lacks_topic {
+            writeln!(f, "  {}{server}{trust}{login} {TOPIC}", self.program.command("proglog topic create"))?;
+        }
+        writeln!(f, "  echo '{{\"hello\": \"world\"}}' | {command} produce{server}{trust}{login} {TOPIC}")?;
+        writeln!(f, "  {command} consume{server}{trust}{login} {TOPIC} --follow\n")?;
         match self.is_here {
             true => writeln!(f, "Ctrl-C stops it. What was acknowledged stays."),
             false => Ok(()),

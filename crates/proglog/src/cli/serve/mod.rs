@@ -29,7 +29,7 @@ use super::exit::{InUse, WrongUsage};
 use super::listeners::{self, BACKLOG};
 use super::memory_trim::MemoryTrimmer;
 use super::{Program, address, stopped};
-use banner::Up;
+use banner::{Login, Up};
 use not_ready::put_off;
 use ports::{client_address, cluster_options, explain_port};
 use running::running_server;
@@ -225,6 +225,9 @@ pub(super) fn run(program: Program, args: ServeArgs, doors: Services<'_>) -> any
         listeners: &named.lines,
         nodes,
         has_tls,
+        login: runtime.block_on(Login::at(&node, server.address(), secured.clients.as_deref())),
+        lacks_topic: args.auto_create_topics == Some(false)
+            && node.meta().read(|state| state.topic(banner::TOPIC).is_none()),
         is_here: true,
     };
     output::print(up.to_string().as_bytes())?;

@@ -8,7 +8,7 @@ use lsfs::Env;
 use lsfs_terminal::output;
 use proglog_node::node::is_in_use;
 
-use super::banner::Up;
+use super::banner::{Login, Up};
 use super::{DYING_TIME, address_in, from_here};
 use crate::cli::Program;
 use crate::cli::exit::InUse;
@@ -64,10 +64,18 @@ impl Running {
             );
         }
         let state = " (it was already)".to_string();
-        output::print(
-            Up { program, data_dir, state, address, listeners: &[], nodes: None, has_tls, is_here: false }
-                .to_string()
-                .as_bytes(),
-        )
+        let up = Up {
+            program,
+            data_dir,
+            state,
+            address,
+            listeners: &[],
+            nodes: None,
+            has_tls,
+            login: Login::Unknown,
+            lacks_topic: false,
+            is_here: false,
+        };
+        output::print(up.to_string().as_bytes())
     }
 }
