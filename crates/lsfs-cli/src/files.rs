@@ -58,8 +58,16 @@ impl PathRules for Rights {
         self.0.admit(namespace, path).map_err(|denied| denied.to_string())
     }
 
+    fn readmit(&self, namespace: &str, path: &str) -> Result<(), String> {
+        self.0.readmit(namespace, path).map_err(|denied| denied.to_string())
+    }
+
     fn shows(&self, namespace: &str, path: &str) -> bool {
         self.0.shows(namespace, path)
+    }
+
+    fn may_hide(&self, namespace: &str, path: &str) -> bool {
+        self.0.may_hide(namespace, path)
     }
 
     fn hides<'a>(

@@ -20,8 +20,21 @@ pub trait PathRules: Send + Sync + 'static {
     /// Why not.
     fn admit(&self, namespace: &str, path: &str) -> Result<(), String>;
 
+    /// Decides whether a download that was admitted may continue. It is asked before each piece, and covers the namespace, too.
+    ///
+    /// # Errors
+    /// Why not.
+    fn readmit(&self, _namespace: &str, _path: &str) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Whether a listing shows a file, or the folder of which it is the first one.
     fn shows(&self, namespace: &str, path: &str) -> bool;
+
+    /// Whether [`PathRules::hides`] can hold for a path in any version.
+    fn may_hide(&self, _namespace: &str, _path: &str) -> bool {
+        false
+    }
 
     /// Whether a file of a version is not there for this caller, although its path is allowed: the path has had another owner.
     fn hides<'a>(
@@ -45,6 +58,10 @@ impl Paths {
 
     pub(crate) fn shows(&self, namespace: &str, path: &str) -> bool {
         self.0.as_ref().is_none_or(|rules| rules.shows(namespace, path))
+    }
+
+    pub(crate) fn may_hide(&self, namespace: &str, path: &str) -> bool {
+        self.0.as_ref().is_some_and(|rules| rules.may_hide(namespace, path))
     }
 
     /// A file whose path is admitted, unless the rules hide it.

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::layout::FileHash;
+
 /// Files that are remembered. When there are more, all counts are halved, and those without any forgotten.
 const FILES_MAX: usize = 4096;
 
@@ -21,43 +23,48 @@ pub struct FileUse {
 }
 
 #[derive(Default)]
-pub(crate) struct Advisor(Mutex<HashMap<u128, FileUse>>);
+pub(crate) struct Advisor(Mutex<HashMap<u128, (FileUse, FileHash)>>);
 
 impl Advisor {
-    fn files(&self) -> MutexGuard<'_, HashMap<u128, FileUse>> {
+    fn files(&self) -> MutexGuard<'_, HashMap<u128, (FileUse, FileHash)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A read begins.
-    pub(crate) fn count_read(&self, content: u128, namespace: &str, path: &str) {
+    pub(crate) fn count_read(&self, content: u128, namespace: &str, path: &str, hash: FileHash) {
         let mut files = self.files();
-        if let Some(file) = files.get_mut(&content) {
+        if let Some((file, _)) = files.get_mut(&content) {
             file.reads += 1;
             return;
         }
         while files.len() >= FILES_MAX {
-            files.retain(|_, file| {
+            files.retain(|_, (file, _)| {
                 (file.reads, file.waited) = (file.reads / 2, file.waited / 2);
                 file.reads > 0
             });
         }
         let (namespace, path) = (namespace.to_string(), path.to_string());
-        files.insert(content, FileUse { namespace, path, reads: 1, waited: Duration::ZERO });
+        files.insert(content, (FileUse { namespace, path, reads: 1, waited: Duration::ZERO }, hash));
     }
 
     /// A reader has waited for the store.
     pub(crate) fn count_wait(&self, content: u128, waited: Duration) {
-        if let Some(file) = self.files().get_mut(&content) {
+        if let Some((file, _)) = self.files().get_mut(&content) {
             file.waited += waited;
         }
     }
 
-    pub(crate) fn all_files(&self) -> Vec<FileUse> {
+    pub(crate) fn all_files(&self) -> Vec<(FileUse, FileHash)> {
         self.files().values().cloned().collect()
     }
 
     pub(crate) fn files_of(&self, namespace: &str) -> Vec<FileUse> {
-        self.files().values().filter(|file| file.namespace == namespace).cloned().collect()
+        self.files()
+            .values()
+            .map(|(file, _)| file)
+            .filter(|file| file.namespace == namespace)
+            .cloned()
+            .collect()
     }
 }
 
@@ -67,10 +74,10 @@ mod tests {
 
     #[test]
     fn what_is_read_often_is_remembered() {
-        let advisor = Advisor::default();
+        let (advisor, hash) = (Advisor::default(), FileHash([0; 32]));
         for content in 0..20_000 {
-            advisor.count_read(content, "ns", &content.to_string());
-            advisor.count_read(7, "ns", "7");
+            advisor.count_read(content, "ns", &content.to_string(), hash);
+            advisor.count_read(7, "ns", "7", hash);
             advisor.count_wait(7, Duration::from_millis(1));
         }
         let files = advisor.files_of("ns");

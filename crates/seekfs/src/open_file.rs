@@ -108,7 +108,7 @@ impl OpenFile {
         let end = range.end.min(file.size);
         let range = range.start.min(end)..end;
         self.fetcher.count_read(range.end - range.start);
-        self.fetcher.advisor.count_read(*content, origin.name(), &file.path);
+        self.fetcher.advisor.count_read(*content, origin.name(), &file.path, file.hash);
         if let Some((next, ahead)) = runs.follow(&range, file.size, &self.fetcher.allowance) {
             for start in next.clone().step_by(AHEAD_PART_BYTES as usize) {
                 let part = start..next.end.min(start + AHEAD_PART_BYTES);

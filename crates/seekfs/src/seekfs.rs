@@ -16,7 +16,7 @@ use crate::cache::old_pages::OldPages;
 use crate::error::{Error, Result};
 use crate::fetch::Fetcher;
 use crate::hints::{Hint, Hints};
-use crate::layout::{self, Version};
+use crate::layout::{self, FileHash, Version};
 use crate::manifest::{EXTENT_BYTES, File, Tree};
 use crate::namespace::{Namespace, namespaces, object};
 use crate::open_file::OpenFile;
@@ -285,6 +285,12 @@ impl SeekFs {
 
     /// The same for all namespaces.
     pub fn all_files_in_use(&self) -> Vec<FileUse> {
+        self.hashed_files_in_use().into_iter().map(|(file, _)| file).collect()
+    }
+
+    /// The same with their hashes, which tell apart the files that a path has had.
+    #[doc(hidden)]
+    pub fn hashed_files_in_use(&self) -> Vec<(FileUse, FileHash)> {
         self.0.fetcher.advisor.all_files()
     }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bad_input;
+mod banner;
 mod bench;
 mod beside;
 mod cat;
@@ -9,6 +10,7 @@ mod clerk;
 mod config;
 mod damage;
 mod data;
+mod downloads;
 mod dump;
 mod exit_codes;
 mod follow;

@@ -62,12 +62,16 @@ fn ask(address: &str, request: &str, headers: &str, body: &str) -> String {
 
 /// Gives a node namespaces with the file `a`.
 fn publish(data: &Path, namespaces: &[&str]) {
+    publish_bytes(data, namespaces, b"its content");
+}
+
+pub(crate) fn publish_bytes(data: &Path, namespaces: &[&str], bytes: &[u8]) {
     let store = Arc::new(Directory::new(data.join("objects")));
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for name in namespaces {
             let publisher =
                 Publisher::new(Namespace::new(store.clone(), name).unwrap(), Duration::ZERO).await.unwrap();
-            let (content, mut changes) = (Content::Bytes("its content".into()), Changes::default());
+            let (content, mut changes) = (Content::Bytes(bytes.to_vec().into()), Changes::default());
             changes.put(publisher.upload("a", content, None, &UploadOptions::default()).await.unwrap());
             publisher.publish(changes, None).await.unwrap();
         }
@@ -387,6 +391,48 @@ fn the_files_of_a_deleted_topic_are_not_for_the_consumers_of_its_name() {
         lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
     );
     check(&address, false);
+    stop(running);
+}
+
+#[test]
+fn the_read_statistics_of_a_deleted_topic_are_not_for_the_consumers_of_its_name() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    let root = at(&address, "user add root").run().expect(0).text().trim().to_string();
+    let run = |line: &str| at(&address, line).with("PROGLOG_TOKEN", &root);
+    for acl in ["root * admin", "anonymous namespace:topics consume", "anonymous s consume"] {
+        run(&format!("acl add {acl}")).run().expect(0);
+    }
+    let file_of = |partition: u32| format!("s/{partition}/00000000000000000000.log");
+    let create_and_read = |partitions: u32, record: &[u8], reads: usize| {
+        let settings = "-c remote.storage.enable=true -c remote.storage.delay.ms=0";
+        run(&format!("topics create s --partitions {partitions} {settings}")).run().expect(0);
+        for partition in 0..partitions {
+            run(&format!("produce -q s --partition {partition}")).input(record).expect(0);
+            let blob = format!("/blob?ns=topics&path={}", file_of(partition));
+            wait_until("the upload", || {
+                ask(&address, &format!("HEAD {blob}"), "", "").starts_with("HTTP/1.1 200")
+            });
+            // One byte, since `get` needs valid UTF-8.
+            (0..reads)
+                .for_each(|_| assert!(get(&address, &format!("{blob}&len=1")).starts_with("HTTP/1.1 206")));
+        }
+    };
+    let logs_read = |path: &str, list: &str, headers: &str| -> Vec<(String, u64)> {
+        let answer = ask(&address, &format!("GET {path}"), headers, "");
+        let body: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let files = body[list].as_array().unwrap_or_else(|| panic!("{answer}")).iter();
+        let files =
+            files.map(|file| (file["path"].as_str().unwrap().to_string(), file["reads"].as_u64().unwrap()));
+        files.filter(|(path, _)| path.ends_with(".log")).collect()
+    };
+    create_and_read(2, b"old\n", 3);
+    run("topics delete s").run().expect(0);
+    assert_eq!(logs_read("/advisor?ns=topics", "hot", ""), []);
+    create_and_read(1, b"new\n", 1);
+    assert_eq!(logs_read("/advisor?ns=topics", "hot", ""), [(file_of(0), 1)]);
+    assert_eq!(logs_read("/v1/files", "reading", ""), [(file_of(0), 1)]);
+    assert_eq!(logs_read("/advisor?ns=topics", "hot", &format!("Authorization: Bearer {root}\r\n")).len(), 3);
     stop(running);
 }
 

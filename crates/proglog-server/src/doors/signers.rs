@@ -202,10 +202,31 @@ impl FileRights {
         self.node.authorizer().authorize(self.caller.as_ref().map_err(Denied::clone)?, action, resource)
     }
 
+    /// Decides whether a download may continue. As in Amazon S3, it outlasts the expiry of its credentials: a JWT may last only minutes.
+    ///
+    /// # Errors
+    /// If the credentials were revoked, or the ACLs have taken away the namespace or the file.
+    #[doc(hidden)]
+    pub fn readmit(&self, namespace: &str, path: &str) -> Result<(), Denied> {
+        let caller = self.caller.as_ref().map_err(Denied::clone)?;
+        std::iter::once((Action::Consume, Resource(ResourceKind::Namespace, namespace)))
+            .chain(self.needed(namespace, path))
+            .try_for_each(|(action, resource)| self.node.authorizer().reauthorize(caller, action, resource))
+    }
+
     /// Whether a listing shows a file or a folder.
     pub fn shows(&self, namespace: &str, path: &str) -> bool {
         let Some((action, resource)) = self.needed(namespace, path) else { return true };
         self.caller.as_ref().is_ok_and(|caller| self.node.authorizer().permits(caller, action, resource))
+    }
+
+    /// Whether [`FileRights::hides`] can hold for a path in any version.
+    #[doc(hidden)]
+    pub fn may_hide(&self, namespace: &str, path: &str) -> bool {
+        let is_admin =
+            |caller: &Arc<Caller>| self.node.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
+        self.needed(namespace, path).and(topic_of(path)).is_some()
+            && !self.caller.as_ref().is_ok_and(is_admin)
     }
 
     /// Whether a file of a version is only for admins: its topic was deleted or lost, and the rules for that name mean another one.
@@ -216,10 +237,7 @@ impl FileRights {
         version: &'a View,
         path: &'a str,
     ) -> BoxFuture<'a, seekfs::Result<bool>> {
-        let is_admin =
-            |caller: &Arc<Caller>| self.node.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
-        let name = self.needed(namespace, path).and(topic_of(path));
-        let name = name.filter(|_| !self.caller.as_ref().is_ok_and(is_admin));
+        let name = topic_of(path).filter(|_| self.may_hide(namespace, path));
         Box::pin(async move {
             let Some(name) = name else { return Ok(false) };
             let origin = if self.node.tables().are_in(namespace) {

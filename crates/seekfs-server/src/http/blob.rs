@@ -135,7 +135,7 @@ pub(super) async fn blob(
     about.insert(header::CONTENT_LENGTH, HeaderValue::from(range.end - range.start));
     about.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     if method != Method::HEAD {
-        *response.body_mut() = body_of(&file, range).await?;
+        *response.body_mut() = body_of(&paths, &query.ns, &file, range).await?;
     }
     Ok(response)
 }

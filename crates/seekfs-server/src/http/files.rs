@@ -11,6 +11,7 @@ use axum::{Json, Router};
 use seekfs::{Residence, SeekFs, View};
 use serde::{Deserialize, Serialize};
 
+use super::usage::first_shown;
 use super::{Failed, view};
 use crate::paths::Paths;
 
@@ -94,12 +95,14 @@ async fn overview(
     request: Request,
 ) -> Result<Json<Overview>, Failed> {
     let (Query(query), request) = (query?, request.map(drop));
-    let mut used = fs.all_files_in_use();
-    used.sort_by(|one, other| (Reverse(one.reads), &one.path).cmp(&(Reverse(other.reads), &other.path)));
-    let is_shown =
-        |file: &seekfs::FileUse| shows(&request, &file.namespace) && paths.shows(&file.namespace, &file.path);
-    let (used, mut reading): (Vec<_>, _) =
-        (used.into_iter().filter(is_shown).take(READING_MAX).collect(), Vec::new());
+    let mut used = fs.hashed_files_in_use();
+    used.retain(|(file, _)| shows(&request, &file.namespace));
+    used.sort_by(|(one, _), (other, _)| {
+        (Reverse(one.reads), &one.path).cmp(&(Reverse(other.reads), &other.path))
+    });
+    // The counters are of use while the store is down, too.
+    let (used, mut reading) =
+        (first_shown(&fs, &paths, &used, READING_MAX).await.unwrap_or_default(), Vec::new());
     for file in used {
         let Ok(view) = fs.view(&file.namespace, None).await else { continue };
         if paths.open(&file.namespace, &view, &file.path).await.is_ok() {

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use seekfs::{FileUse, Hint, SeekFs};
 use serde::{Deserialize, Serialize};
 
+use super::usage::first_shown;
 use super::{Failed, admit, view};
 use crate::config::duration;
 use crate::paths::Paths;
@@ -118,12 +119,14 @@ pub(super) async fn advisor(
     State(fs): State<SeekFs>,
     paths: Paths,
     Query(query): Query<AdvisorQuery>,
-) -> Json<Advice> {
-    let mut files = fs.files_in_use(&query.ns);
-    files.retain(|file| paths.shows(&query.ns, &file.path));
-    files.sort_by_key(|file| Reverse(file.reads));
-    let hot = files.iter().take(NAMED_MAX).map(FileLine::from).collect();
-    files.retain(|file| file.waited >= Duration::from_millis(1));
-    files.sort_by_key(|file| Reverse(file.waited));
-    Json(Advice { hot, waited: files.iter().take(NAMED_MAX).map(FileLine::from).collect() })
+) -> Result<Json<Advice>, Failed> {
+    let mut files = fs.hashed_files_in_use();
+    files.retain(|(file, _)| file.namespace == query.ns);
+    files.sort_by_key(|(file, _)| Reverse(file.reads));
+    let hot = first_shown(&fs, &paths, &files, NAMED_MAX).await?;
+    files.retain(|(file, _)| file.waited >= Duration::from_millis(1));
+    files.sort_by_key(|(file, _)| Reverse(file.waited));
+    let waited = first_shown(&fs, &paths, &files, NAMED_MAX).await?;
+    let [hot, waited] = [hot, waited].map(|files| files.iter().map(FileLine::from).collect());
+    Ok(Json(Advice { hot, waited }))
 }

@@ -7,6 +7,7 @@ mod hints;
 mod list;
 mod peer;
 mod readv;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -16,6 +16,7 @@ use serde::Deserialize;
 
 use super::{Failed, with_tokens};
 use crate::body::{body_of, body_of_object};
+use crate::paths::Paths;
 use crate::tokens::Tokens;
 
 struct Caches {
@@ -78,9 +79,10 @@ async fn bytes(
 ) -> Result<Body, Failed> {
     let Query(wanted) = wanted?;
     let (file, range) = (caches.file(&wanted).await?, wanted.start..wanted.end);
+    let paths = Paths::default();
     Ok(match caches.objects.get(&wanted.ns).filter(|_| wanted.v.is_none()) {
-        Some(objects) => body_of_object(objects, &file, range).await?,
-        None => body_of(&file, range).await?,
+        Some(objects) => body_of_object(&paths, &wanted.ns, objects, &file, range).await?,
+        None => body_of(&paths, &wanted.ns, &file, range).await?,
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::rejection::{BytesRejection, QueryRejection};
@@ -14,6 +15,7 @@ use seekfs::{OpenFile, SeekFs};
 use serde::Deserialize;
 
 use super::{Failed, admit, view};
+use crate::body::Permit;
 use crate::paths::Paths;
 
 const ITEMS_MAX: usize = 10_000;
@@ -109,10 +111,14 @@ pub(super) async fn readv(
     }
     let ahead: Vec<_> = by_path.into_values().map(|(file, ranges)| file.fetch_ahead(ranges)).collect();
     let octets = [(header::CONTENT_TYPE, "application/octet-stream")];
+    let files = files
+        .into_iter()
+        .map(move |file| file.map(|(file, range)| (Permit::new(&paths, &query.ns, &file), file, range)));
     let body = if is_framed {
         let frames = stream::iter(files).then(|file| async {
             let read = async {
-                let (file, range) = file?;
+                let (permit, file, range) = file?;
+                permit.check().map_err(|reason| Failed(StatusCode::FORBIDDEN, reason))?;
                 Ok(file.read_whole(range).await?)
             };
             frame(read.await)
@@ -122,17 +128,19 @@ pub(super) async fn readv(
             Ok::<_, seekfs::Error>(frame)
         }))
     } else {
-        let pieces =
-            stream::iter(files.into_iter().flatten()).flat_map(|(file, range)| file.read(range).boxed());
+        let pieces = stream::iter(files.flatten()).flat_map(|(permit, file, range)| {
+            let permit = Arc::new(permit);
+            file.read(range).map_ok(move |piece| (Arc::clone(&permit), piece)).boxed()
+        });
         let mut pieces = pieces.boxed();
         let first = pieces.try_next().await?;
-        let rest = pieces.map(move |piece| {
+        let pieces = stream::iter(first.map(Ok)).chain(pieces).map(move |read| {
             let _held = &ahead;
-            piece
+            let (permit, piece) = read?;
+            permit.pass(piece)
         });
         let length = [(header::CONTENT_LENGTH, bytes.to_string())];
-        let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
-        return Ok((octets, length, body).into_response());
+        return Ok((octets, length, Body::from_stream(pieces)).into_response());
     };
     Ok((octets, body).into_response())
 }

@@ -192,8 +192,8 @@ impl S3 for Door {
         loop {
             let Found { file, range, content_range, mut headers } = self.find(&asked, &paths).await?;
             let body = match objects {
-                Some(objects) => body_of_object(objects, &file, range).await,
-                None => body_of(&file, range).await,
+                Some(objects) => body_of_object(&paths, asked.bucket, objects, &file, range).await,
+                None => body_of(&paths, self.name_of(asked.bucket), &file, range).await,
             };
             if matches!(body, Err(Error::Replaced(_))) && looks.next().is_some() {
                 continue;

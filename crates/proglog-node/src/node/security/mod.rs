@@ -37,6 +37,13 @@ const RULES_TIME: Duration = Duration::from_secs(3);
 const LEADER_TIME: Duration = Duration::from_secs(10);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
+/// Whether expired credentials are refused.
+#[derive(Clone, Copy)]
+enum Expiry {
+    Checked,
+    Ignored,
+}
+
 pub struct Authorizer {
     membership: Arc<Membership>,
     replicas: Arc<Replicas>,
@@ -179,15 +186,19 @@ impl Authorizer {
         self.meta.change(&ForgetPassword { user, hash }).await
     }
 
-    fn verify_by(&self, access: &Access, caller: &Caller) -> Result<(), Denied> {
+    fn verify_by(&self, access: &Access, caller: &Caller, expiry: Expiry) -> Result<(), Denied> {
+        let time_ms = || match expiry {
+            Expiry::Checked => now_ms(&self.env),
+            Expiry::Ignored => i64::MIN,
+        };
         let holds = match caller.proof {
             Proof::Unneeded if access.rules().admit_strangers() || self.asking(caller).is_super_user => true,
             Proof::Unneeded | Proof::Missing => return Err(Denied::Nameless),
-            Proof::Certificate { expires_ms } | Proof::Jwt { expires_ms } => now_ms(&self.env) <= expires_ms,
-            Proof::Session { expires_ms, .. } if now_ms(&self.env) >= expires_ms => false,
+            Proof::Certificate { expires_ms } | Proof::Jwt { expires_ms } => time_ms() <= expires_ms,
+            Proof::Session { expires_ms, .. } if time_ms() >= expires_ms => false,
             Proof::Secret(salt) | Proof::Session { salt, .. } => {
                 let mut secrets = access.secrets(&caller.principal).iter();
-                secrets.any(|secret| secret.salt == salt && secret.is_valid_at(now_ms(&self.env)))
+                secrets.any(|secret| secret.salt == salt && secret.is_valid_at(time_ms()))
             }
         };
         if holds { Ok(()) } else { Err(Denied::Expired) }
@@ -195,12 +206,21 @@ impl Authorizer {
 
     /// Whether a caller has shown who it is, and that still holds.
     pub fn verify(&self, caller: &Caller) -> Result<(), Denied> {
-        self.meta.read(|state| self.verify_by(state.access(), caller))
+        self.meta.read(|state| self.verify_by(state.access(), caller, Expiry::Checked))
     }
 
     /// Whether a caller may do something, without a trace: lists leave out what it may not see.
     pub fn permits(&self, caller: &Caller, operation: impl Into<Operation>, resource: Resource<'_>) -> bool {
-        let operation = operation.into();
+        self.permits_by(caller, operation.into(), resource, Expiry::Checked)
+    }
+
+    fn permits_by(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        expiry: Expiry,
+    ) -> bool {
         self.meta.read(|state| {
             let rules = state.access().rules();
             let spares_internal = match operation.action() {
@@ -212,7 +232,7 @@ impl Authorizer {
                 Action::Create | Action::Delete | Action::Admin => false,
             };
             spares_internal
-                && self.verify_by(state.access(), caller).is_ok()
+                && self.verify_by(state.access(), caller, expiry).is_ok()
                 && rules.allow(self.asking(caller), operation, resource)
         })
     }
@@ -229,12 +249,34 @@ impl Authorizer {
             self.metrics.acl_allowed.inc();
             return Ok(());
         }
+        Err(self.refuse(caller, operation, resource, Expiry::Checked))
+    }
+
+    /// Decides whether a caller may finish what it was authorized to begin. Its credentials may have expired since, but must not be
+    /// revoked. Only a denial is counted.
+    #[doc(hidden)]
+    pub fn reauthorize(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> Result<(), Denied> {
+        match self.permits_by(caller, action.into(), resource, Expiry::Ignored) {
+            true => Ok(()),
+            false => Err(self.refuse(caller, action.into(), resource, Expiry::Ignored)),
+        }
+    }
+
+    /// Finds the cause of a denial, and counts and logs it.
+    fn refuse(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        expiry: Expiry,
+    ) -> Denied {
         let forbidden = || Denied::Forbidden {
             principal: caller.principal.clone(),
             action: operation.action(),
             resource: resource.to_string(),
         };
-        Err(self.deny(caller, self.verify(caller).err().unwrap_or_else(forbidden)))
+        let verified = self.meta.read(|state| self.verify_by(state.access(), caller, expiry));
+        self.deny(caller, verified.err().unwrap_or_else(forbidden))
     }
 
     /// Counts and logs a denial.
