@@ -215,15 +215,17 @@ async fn changes(
         (request.into_parts().0.extensions, Arc::clone(&stores.feeds).try_acquire_owned().map_err(too_many)?);
     let look = move |feed: Option<Feed>| {
         let _seat = &seat;
-        let (stores, name, prefix, may_go_on) =
-            (Arc::clone(&stores), name.clone(), wanted.prefix.clone(), stores.signers.may_stream(&caller));
+        let (stores, name, prefix, caller) =
+            (Arc::clone(&stores), name.clone(), wanted.prefix.clone(), caller.clone());
         async move {
-            let feed = feed.filter(|_| may_go_on)?;
+            let feed = feed?;
             tokio::time::sleep(LOOK_EVERY).await;
-            Some(match stores.read(&name, move |store| news_of(store, feed, prefix.as_bytes())).await {
+            let next = match stores.read(&name, move |store| news_of(store, feed, prefix.as_bytes())).await {
                 Ok((news, feed)) => (news, Some(feed)),
                 Err(Failed(_, error)) => (News { error: Some(error), ..News::default() }, None),
-            })
+            };
+            // After the read, which may have found changes that were made after a deny.
+            stores.signers.may_stream(&caller).then_some(next)
         }
     };
     Ok(console::events(stream::unfold(Some(feed), look)))

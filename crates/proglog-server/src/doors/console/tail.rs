@@ -88,6 +88,8 @@ impl Tail {
         for tick in 0.. {
             let allowed = RECORDS_MAX - shown.iter().sum::<usize>();
             let news = self.look(allowed, tick == 0).await;
+            // After the look, which can take seconds, and so find records that were written after a deny.
+            let news = self.authorize().and(news);
             let news = news.unwrap_or_else(|Failed(status, error)| News {
                 error: Some(error),
                 status: Some(status.as_u16()),
@@ -105,10 +107,14 @@ impl Tail {
         }
     }
 
+    fn authorize(&self) -> Result<(), Failed> {
+        let authorizer = self.watcher.context.node.authorizer();
+        Ok(authorizer.authorize(&self.caller, Action::Consume, Resource::topic(&self.name))?)
+    }
+
     /// Up to `allowed` of the records that have come.
     async fn look(&mut self, allowed: usize, is_first: bool) -> Result<News, Failed> {
-        let Tail { watcher, caller, name, topic, sieve, named, partitions } = self;
-        watcher.context.node.authorizer().authorize(caller, Action::Consume, Resource::topic(name))?;
+        let Tail { watcher, name, topic, sieve, named, partitions, .. } = self;
         let present = watcher.topic(name)?;
         if present.id != topic.id {
             return Err(Failed(StatusCode::GONE, format!("topic {name} was deleted and recreated")));
