@@ -38,6 +38,8 @@ const COUNT_TIME: Duration = Duration::from_millis(100);
 pub(super) struct Lag {
     pub(super) group: String,
     pub(super) topic: String,
+    #[serde(skip)]
+    pub(super) topic_id: u32,
     pub(super) members: usize,
     /// The group has members, but none subscribes to this topic any more.
     #[serde(skip)]
@@ -126,7 +128,8 @@ struct Surveyor {
     times: RecordTimes,
     /// By group and partition without a commit, the time of the first record that was seen to arrive after a rebalance.
     arrivals: HashMap<(String, Place), i64>,
-    hours: HashMap<(String, String), VecDeque<(i64, i64)>>,
+    /// By group and topic id: a later topic of the same name has a history of its own.
+    hours: HashMap<(String, u32), VecDeque<(i64, i64)>>,
     /// Reading begins with this one of all offsets, so that each gets its turn.
     first_read: usize,
 }
@@ -175,8 +178,13 @@ impl Surveyor {
                 omitted,
             } = measured;
             let usage = is_share_group.then(ShareUsage::default);
-            let mut lag =
-                Lag { is_unsubscribed, unknown: omitted, usage, ..Lag::new(&group, &topic, members) };
+            let mut lag = Lag {
+                topic_id,
+                is_unsubscribed,
+                unknown: omitted,
+                usage,
+                ..Lag::new(&group, &topic, members)
+            };
             // A group without any commit may keep its offsets elsewhere, as Spark does, so no record is certain to be unread.
             let has_commits =
                 node.meta().read(|state| state.group(&group).is_some_and(|it| !it.offsets.is_empty()));
@@ -275,7 +283,7 @@ impl Surveyor {
     fn follow(&mut self, lags: &mut [Lag], now_ms: i64) {
         let mut known = std::mem::take(&mut self.hours);
         for lag in lags.iter_mut().take(HISTORIES_MAX) {
-            let key = (lag.group.clone(), lag.topic.clone());
+            let key = (lag.group.clone(), lag.topic_id);
             let mut hour = known.remove(&key).unwrap_or_default();
             hour.retain(|(time_ms, _)| (now_ms - HOUR_MS..=now_ms).contains(time_ms));
             lag.trend = trend(&hour, now_ms, lag.confirmed_ms());
@@ -326,6 +334,7 @@ impl Lag {
         Lag {
             group,
             topic,
+            topic_id: 0,
             members,
             is_unsubscribed: false,
             lag_ms: 0,
@@ -352,6 +361,15 @@ mod tests {
         assert_eq!(trend(&hour, 75_000, 60_000), Trend::Steady);
         hour.push_back((80_000, 65_000));
         assert_eq!(trend(&hour, 89_000, 74_000), Trend::Growing, "it does not read the records");
+    }
+
+    #[test]
+    fn a_recreated_topic_does_not_inherit_a_lag_history() {
+        let mut surveyor = Surveyor::default();
+        surveyor.follow(&mut [Lag { topic_id: 1, lag_ms: 500, ..Lag::new("g", "t", 1) }], 0);
+        let mut lags = [Lag { topic_id: 2, ..Lag::new("g", "t", 1) }];
+        surveyor.follow(&mut lags, 1000);
+        assert!(lags[0].hour.iter().all(|(_, lag_ms)| *lag_ms == 0), "{:?}", lags[0].hour);
     }
 
     #[test]
