@@ -1,5 +1,8 @@
 //! Namespaces through the S3 door, request by request.
 
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::client::{HttpRequest, HttpRequestBody};
+
 use crate::support::{Place, body, wait_until};
 
 #[test]
@@ -169,6 +172,41 @@ fn a_header_that_is_not_signed_is_refused_whatever_the_access_key() {
         let answer = server.ask("PUT /raw/a", &headers, b"");
         assert_eq!(answer.all("Message"), ["x-amz-storage-class is not signed"], "{key}");
     }
+}
+
+#[test]
+fn signed_headers_may_be_unsorted_or_absent_but_none_can_be_added() {
+    let (place, _store) = Place::on_s3();
+    place.write("in/a", "a");
+    place.ok("seekfs publish in --ns data");
+    let server = place.serve("--api-tokens {'*'='secret'} --api-objects raw --api-objects-write true");
+    let ask = |method: &str, path: &str, list: &str, added: &str| {
+        let keys = AwsCredential { key_id: "any".into(), secret_key: "secret".into(), token: None };
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = method.parse().unwrap();
+        *request.uri_mut() = format!("http://127.0.0.1{path}").parse().unwrap();
+        AwsAuthorizer::new(&keys, "s3", "us-east-1").try_authorize(&mut request, None).unwrap();
+        let headers = request.headers().iter().filter(|(name, _)| *name != "host");
+        let lines = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
+        let lines: Vec<_> =
+            lines.map(|line| line.replace("host;x-amz-content-sha256;x-amz-date", list)).collect();
+        assert!(lines.iter().any(|line| line.contains(list)), "{lines:?}");
+        let lines: Vec<&str> = lines.iter().map(String::as_str).chain([added]).collect();
+        server.ask(&format!("{method} {path}"), &lines, b"")
+    };
+    for (list, status) in [
+        ("host;x-amz-content-sha256;x-amz-date", 200),
+        ("x-amz-date;host;x-amz-content-sha256", 200),
+        ("content-md5;host;x-amz-content-sha256;x-amz-date", 200),
+        ("accept;host;x-amz-content-sha256;x-amz-date", 403),
+        ("host;x-amz-date", 403),
+    ] {
+        assert_eq!(ask("GET", "/data/a", list, "accept: */*").status, status, "{list}");
+    }
+    // A name with capitals counts as absent, so it must not count as signed.
+    let list = "host;x-amz-content-sha256;x-amz-date;X-Amz-Storage-Class";
+    let answer = ask("PUT", "/raw/a", list, "x-amz-storage-class: GLACIER");
+    assert_eq!(answer.all("Message"), ["x-amz-storage-class is not signed"]);
 }
 
 #[test]
