@@ -6,7 +6,10 @@ use std::cmp::Ordering;
 
 use cel::common::ast::operators;
 use cel::common::functions::Function;
-use cel::common::types::{CelBool, CelDouble, CelInt, CelList, CelString, CelUInt, DYN_TYPE};
+use cel::common::types::{
+    BOOL_TYPE, CelBool, CelDouble, CelInt, CelList, CelString, CelUInt, DOUBLE_TYPE, DYN_TYPE, INT_TYPE,
+    STRING_TYPE, UINT_TYPE,
+};
 use cel::common::value::{CowVal, Val};
 use cel::{Env, ExecutionError};
 
@@ -160,9 +163,15 @@ fn order(args: &[CowVal<'_, '_>]) -> Result<Ordering, ExecutionError> {
 fn is_among(item: &(dyn Val + '_), container: &(dyn Val + '_)) -> Result<bool, ExecutionError> {
     match (container.downcast_ref::<CelList>(), container.as_container()) {
         (Some(list), _) => Ok(list.inner().iter().any(|other| equals(item, other.as_ref()))),
-        (None, Some(map)) => map.contains(item),
+        (None, Some(map)) if can_be_key(item) => map.contains(item),
+        // `cel` says false, so `!(null in map)` would match records that it did not match in released versions.
+        (None, Some(_)) => Err(mismatch(format!("{} cannot be the key of a map", describe(item)))),
         (None, None) => Err(mismatch(format!("`in` needs a list or a map, not {}", describe(container)))),
     }
+}
+
+fn can_be_key(value: &(dyn Val + '_)) -> bool {
+    [STRING_TYPE, BOOL_TYPE, INT_TYPE, UINT_TYPE, DOUBLE_TYPE].contains(value.get_type())
 }
 
 fn contains(whole: &(dyn Val + '_), part: &(dyn Val + '_)) -> Result<bool, ExecutionError> {

@@ -572,6 +572,19 @@ mod tests {
     }
 
     #[test]
+    fn only_what_can_be_a_key_is_looked_up_in_a_map() {
+        let row = r#"{"coupon": null, "tags": [], "n": 1, "price": 1.5, "paid": true, "sku": "a"}"#;
+        for field in ["coupon", "tags"] {
+            let fault = apply(&format!("!({field} in {{'a': 1}})"), row).unwrap_err();
+            assert!(fault.contains("cannot be the key of a map"), "{fault}");
+        }
+        let filter =
+            "sku in {'a': 1} && n in {1: 1} && 1u in {1: 1} && !(price in {1: 1}) && paid in {true: 1}";
+        assert_eq!(apply(filter, row), Ok(true));
+        assert_eq!(apply("coupon in [null]", row), Ok(true));
+    }
+
+    #[test]
     fn cells_are_compared_as_what_they_spell() {
         let row = r#"{"id": "1002", "price": " 9.50", "cost": "10", "paid": "TRUE", "n": 7, "day": "2027-01-03", "ids": ["4"]}"#;
         for (filter, is_wanted) in [
