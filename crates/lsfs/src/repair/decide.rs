@@ -179,7 +179,8 @@ fn of_manifest(
         let file = match examine(&plan.env, &plan.dir, expected)? {
             Examined::Readable(file) => file,
             Examined::Unreadable(damage) => {
-                plan.findings.push(damage);
+                let has_unknown_end = is_active && !manifest.closed;
+                plan.findings.push(with_unknown_end(damage, has_unknown_end.then_some(entry.next_index)));
                 found.lost.push(entry.base_index..entry.next_index);
                 found.is_blocked |= is_active;
                 let good_end = (0, entry.base_index);
@@ -235,6 +236,14 @@ fn of_manifest(
     Ok(Some(found))
 }
 
+/// Only an active segment knows where it ends, so its loss has no range that a manifest could name.
+fn with_unknown_end(mut damage: Corruption, first_unknown: Option<u64>) -> Corruption {
+    if let Some(index) = first_unknown {
+        damage.reason += &format!("; any records from {index} on are lost, and new ones reuse their indexes");
+    }
+    damage
+}
+
 /// Adds the damage that a survey found to the plan.
 fn add_findings(plan: &mut RepairPlan, found: &mut Found, surveyed: Surveyed) {
     found.lost.extend(surveyed.damage.iter().filter_map(|damage| damage.records.clone()));
@@ -267,7 +276,8 @@ fn of_segments(
         let file = match examined {
             Examined::Readable(file) => file,
             Examined::Unreadable(damage) => {
-                plan.findings.push(damage);
+                let is_last = bases.last().is_some_and(|(last, _)| *last == base_index);
+                plan.findings.push(with_unknown_end(damage, is_last.then_some(base_index)));
                 continue;
             }
             Examined::Newer => continue,

@@ -45,7 +45,8 @@ use lsfs_io::ANY_UNIT_BYTES;
 /// What happens to the records after lost ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RepairMode {
-    /// Every record that verifies is kept. Lost records stay named, and their indexes are not used again.
+    /// Every record that verifies is kept. Lost records stay named, and their indexes are not used again. If the end of the
+    /// stream is unknown, a finding says so.
     #[default]
     Keep,
     /// The stream ends before the first lost record. Everything that is cut is copied first.

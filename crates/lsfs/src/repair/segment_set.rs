@@ -120,9 +120,11 @@ impl Search<'_> {
     }
 
     /// Notes that all entries of a listed segment are lost. In a cache that is no damage.
-    fn lost(&mut self, entry: &ListedSegment, reason: &str) {
+    fn lost(&mut self, list: &SegmentList, entry: &ListedSegment, reason: &str) {
         if !self.place.is_cache {
-            let lost = format!("{reason}: its {} entries are lost", entry.tally.entries);
+            // The list does not count what was appended since it was written.
+            let or_more = if entry.number == list.active().number { " or more" } else { "" };
+            let lost = format!("{reason}: its {}{or_more} entries are lost", entry.tally.entries);
             self.found(entry.number, 0, lost);
             self.needs_list = true;
         }
@@ -142,7 +144,7 @@ impl Search<'_> {
         let file = match self.place.env.disk.open(&path, OpenMode::Read, PAGE_BYTES) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.lost(entry, match self.may_be_outdated {
+                self.lost(list, entry, match self.may_be_outdated {
                     true => "the file is not there. Unless the segment was reclaimed after this list was written",
                     false => "the segment list names this file, but it is not there",
                 });
@@ -154,7 +156,7 @@ impl Search<'_> {
         if file_bytes < PAGE_BYTES as u64 {
             // No list may name such a file: the shortest segment is a page.
             self.plan.copy(&segment_name(number), 0..file_bytes);
-            self.lost(entry, &format!("only {file_bytes} bytes are left"));
+            self.lost(list, entry, &format!("only {file_bytes} bytes are left"));
             return Ok(None);
         }
         let (segment, header, is_mended) = match read_file_header(&*file) {
@@ -164,14 +166,14 @@ impl Search<'_> {
             Ok(_) => {
                 // The next open removes the file, since no list names what it is.
                 self.plan.copy(&segment_name(number), 0..file_bytes);
-                self.lost(entry, "the file is another segment");
+                self.lost(list, entry, "the file is another segment");
                 return Ok(None);
             }
             Err(Error::Corrupt(_) | Error::Format { .. }) if self.place.is_cache => return Ok(None),
             Err(error @ (Error::Corrupt(_) | Error::Format { .. })) => {
                 let Some(header) = infer_header(&*file, list.set_id, entry)? else {
                     self.plan.copy(&segment_name(number), 0..file_bytes);
-                    self.lost(entry, "neither its file header nor an entry verifies");
+                    self.lost(list, entry, "neither its file header nor an entry verifies");
                     return Ok(None);
                 };
                 let reason = match error {

@@ -405,6 +405,21 @@ fn after_an_active_file_was_cut_records_go_into_a_new_segment() {
 }
 
 #[test]
+fn the_loss_of_an_active_file_is_reported_though_its_end_is_unknown() {
+    for (closed, has_manifest) in [(true, true), (false, true), (true, false)] {
+        let disk = recorded(4, 60, closed);
+        let manifests = [files(&disk, "a"), files(&disk, "b")].concat();
+        manifests.iter().filter(|_| !has_manifest).for_each(|path| disk.put(path, b"damaged").unwrap());
+        disk.truncate_raw(files(&disk, "seg").last().unwrap(), 0).unwrap();
+        let planned = plan(&sim_env(&disk, 7), DIR, RepairMode::Keep).unwrap();
+        let next = planned.records.as_ref().unwrap().end;
+        let warning = format!("any records from {next} on are lost, and new ones reuse their indexes");
+        assert_eq!(planned.to_string().contains(&warning), next < 60, "{planned}");
+        assert_eq!(next == 60, closed && has_manifest, "{planned}");
+    }
+}
+
+#[test]
 fn a_plan_that_no_longer_holds_is_refused() {
     let disk = damaged(11, 0);
     let old = plan(&sim_env(&disk, 12), DIR, RepairMode::Keep).unwrap();

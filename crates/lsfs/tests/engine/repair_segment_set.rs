@@ -220,6 +220,9 @@ fn missing_short_and_headless_segments_cost_their_own_entries() {
 
             let disk = copy_of(&sound);
             disk.put(&segment(number), b"something else").unwrap();
+            let planned = plan(&sim_env(&disk, 24), DIR, RepairMode::Keep).unwrap().to_string();
+            let count = if number == last { "or more".to_string() } else { format!("its {in_it}") };
+            assert!(planned.contains(&format!("{count} entries are lost")), "{context}: {planned}");
             assert!(repair(&disk, 24, &context), "{context}: it is another file");
             assert_eq!(check(&disk, 25, &entries, |at| at.segment == number, &context), in_it, "{context}");
             let kept = disk
