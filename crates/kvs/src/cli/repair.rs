@@ -12,7 +12,7 @@ use super::{CommandResult, output};
 /// Repair a damaged store: leave out what does not verify, and rebuild the index
 ///
 /// Also makes a store writable that refuses writers. Prints what was damaged and what is left out, with the keys that
-/// can still be read. A key whose last command is left out has the value before it, or none.
+/// can still be read. The damage may have changed such a key. A key whose last command is left out has the value before it, or none.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kvs repair --dry-run
