@@ -119,17 +119,18 @@ impl<S: State + Default> Group<S> {
         };
         let peers = replication.as_ref().map(|replication| Arc::clone(&replication.peers));
         let restorer = Restorer::new(log.clone(), Arc::clone(&shared), Some(group).zip(peers.clone()));
-        let around = Surroundings {
-            machine: shared.clone(),
-            restorer,
-            peers,
-            env: options.env.clone(),
-            metrics: options.metrics,
-        };
         let (local_groups, heartbeat) = replication
             .as_ref()
             .map(|it| (Arc::clone(&it.local_groups), Duration::from_millis(it.heartbeat_ms.max(1))))
             .unwrap_or_default();
+        let around = Surroundings {
+            machine: shared.clone(),
+            restorer,
+            peers,
+            throttles: Arc::clone(&local_groups.throttles),
+            env: options.env.clone(),
+            metrics: options.metrics,
+        };
         let consensus = Consensus::start(replica, &local_groups.drivers, around, |timer| {
             let liveness = Liveness::new(Arc::clone(&local_groups.pings), group, heartbeat, timer);
             Gate::new(log.clone(), promise, ledger, liveness)

@@ -17,6 +17,7 @@ use super::recovery::ledger::Ledger;
 use super::recovery::losses::{Loss, Losses};
 use super::recovery::standing::{Detail, Standing, Standings};
 use super::service::LocalGroup;
+use super::throttle::Throttles;
 use super::transport::request_kind::RequestKind;
 use super::transport::wire::Malformed;
 use crate::cluster::{Answers, Frame, Peers, Reply};
@@ -38,6 +39,8 @@ pub struct LocalGroups {
     pub losses: Losses,
     #[doc(hidden)]
     pub pings: Arc<Pings>,
+    #[doc(hidden)]
+    pub throttles: Arc<Throttles>,
 }
 
 impl LocalGroups {

@@ -37,6 +37,7 @@ mod service;
 mod state;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod transport;
 mod writer;
 mod written;
@@ -76,6 +77,7 @@ pub use state::files::is_checkpoint_ahead;
 pub use state::machine::unreadable;
 pub use state::machine::{STOPPED, State};
 pub use state::stopped::{final_state, truncate, visit_states};
+pub use throttle::{ThrottleLimit, ThrottleScope, Throttles};
 pub use transport::network::write_at;
 pub use writer::Writing;
 pub use written::WriteError;

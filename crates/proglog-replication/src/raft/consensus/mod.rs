@@ -33,6 +33,7 @@ use super::recovery::gate::Gate;
 use super::recovery::restorer::Restorer;
 use super::replica::Replica;
 use super::state::machine::StateMachine;
+use super::throttle::Throttles;
 use super::written::WriteError;
 use crate::cluster::{Peers, Reply};
 use crate::metrics::Metrics;
@@ -50,6 +51,7 @@ pub(crate) struct Surroundings {
     pub(crate) restorer: Restorer,
     /// `None` on a node that is never in a cluster.
     pub(crate) peers: Option<Arc<Peers>>,
+    pub(crate) throttles: Arc<Throttles>,
     pub(crate) env: Env,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -60,6 +62,8 @@ pub(crate) struct Consensus {
     pub(crate) around: Surroundings,
     /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
     pub(crate) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// By node: the index at which a throttle last held its entries back, and a count that rises while one does.
+    pub(crate) throttle_waits: Mutex<BTreeMap<u64, (u64, u64)>>,
     core: Mutex<Core>,
     signals: Arc<Signals>,
     /// Notified after each turn.
@@ -129,6 +133,7 @@ impl Consensus {
                 gate: gate(Arc::clone(&signals).into()),
                 around,
                 snapshots_sent: Mutex::default(),
+                throttle_waits: Mutex::default(),
                 core: Mutex::new(Core {
                     replica,
                     timer: None,
