@@ -10,6 +10,8 @@ pub(super) const COMPRESSION_TYPE: &str = "compression.type";
 pub(super) const ZSTD_LEVEL: &str = "compression.zstd.level";
 pub(crate) const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub(super) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+pub(super) const FOLLOWER_THROTTLED_REPLICAS: &str = "follower.replication.throttled.replicas";
+pub(super) const LEADER_THROTTLED_REPLICAS: &str = "leader.replication.throttled.replicas";
 pub(super) const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 pub(super) const MAX_LAG_MS: &str = "max.compaction.lag.ms";
@@ -71,9 +73,11 @@ pub const SETTINGS: &[Setting] = &[
     setting("file.delete.delay.ms", "60000", Long(0), "log.segment.delete.delay.ms", NO_EFFECT),
     setting("flush.messages", "1", Long(1), "log.flush.interval.messages", ALWAYS_SYNCED),
     setting("flush.ms", "0", Long(0), "log.flush.interval.ms", ALWAYS_SYNCED),
-    setting("follower.replication.throttled.replicas", "", Replicas, "", NO_EFFECT),
+    setting(FOLLOWER_THROTTLED_REPLICAS, "", Replicas, "",
+        "The replicas that catch up within their node's follower.replication.throttled.rate."),
     setting("index.interval.bytes", "4194304", Int(0, i64::MAX), "log.index.interval.bytes", NO_EFFECT),
-    setting("leader.replication.throttled.replicas", "", Replicas, "", NO_EFFECT),
+    setting(LEADER_THROTTLED_REPLICAS, "", Replicas, "",
+        "The leaders that serve replicas outside the ISR within their node's leader.replication.throttled.rate."),
     setting(LOCAL_RETENTION_BYTES, "-2", Long(-2), "log.local.retention.bytes",
         "How much of the uploaded data a node keeps; -2 for all."),
     setting(LOCAL_RETENTION_MS, "-2", Long(-2), "log.local.retention.ms",

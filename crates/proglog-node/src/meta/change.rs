@@ -22,7 +22,7 @@ use super::group_change::{GROUP_SETTINGS_EVENT, GroupChange};
 use super::groups::AssignedChange;
 use super::id_skip::{IdSkip, RESTORE_LEVEL};
 use super::limits::{
-    ACCESS_LEVEL, GROUP_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, STORE_LEVEL, TRANSACTION_LEVEL,
+    ACCESS_LEVEL, GROUP_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, STORE_LEVEL, THROTTLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::partitions::PartitionChange;
 use super::quotas::QuotaChange;
@@ -30,6 +30,7 @@ use super::schemas::{SchemaChange, SchemaEdit};
 use super::share::{ShareAnswer, ShareChange};
 use super::state::MetaState;
 use super::stored::Stored;
+use super::throttles::ThrottleChange;
 use super::transactions::{Changed, Step, TransactionChange};
 
 const TRANSACTION: u32 = 23;
@@ -42,6 +43,7 @@ const ACTIVATION: u32 = 30;
 const QUOTA: u32 = 31;
 const SHARE: u32 = 32;
 const GROUP: u32 = 33;
+const THROTTLE: u32 = 34;
 
 /// A command of any table.
 pub(crate) trait Change: Any {
@@ -101,6 +103,7 @@ pub(super) fn decode_change(bytes: &[u8]) -> Result<Box<dyn Change>, StateFault>
         QUOTA => decode::<QuotaChange>(bytes),
         SHARE => decode::<ShareChange>(bytes),
         GROUP => decode::<GroupChange>(bytes),
+        THROTTLE => decode::<ThrottleChange>(bytes),
         found => Err(StateFault::Value { field: "meta command", found }),
     }
 }
@@ -465,6 +468,40 @@ impl Change for QuotaChange {
 
     fn encode(&self) -> Vec<u8> {
         encode(QUOTA, self)
+    }
+}
+
+impl Change for ThrottleChange {
+    type Answer = ();
+
+    fn check_level(&self, level: u32) -> Result<(), Refused> {
+        require_level(THROTTLE_LEVEL, level)
+    }
+
+    fn audit_event(&self, _state: &MetaState) -> Option<Value> {
+        Some(self.entry.audit_event())
+    }
+
+    fn with_event(&self, event: &str) -> Option<Self> {
+        Some(ThrottleChange { entry: self.entry.clone(), event: Some(event.to_string()) })
+    }
+
+    /// The table has two rates for each node, and a full state must not stop a reassignment.
+    fn adds_to_state(&self) -> bool {
+        false
+    }
+
+    fn may_make_room(&self) -> bool {
+        false
+    }
+
+    fn apply(self: Box<Self>, state: &mut MetaState) -> serde_json::Result<Vec<u8>> {
+        state.change_throttle(*self);
+        serde_json::to_vec(&())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        encode(THROTTLE, self)
     }
 }
 

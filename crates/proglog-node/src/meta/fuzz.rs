@@ -7,6 +7,7 @@ use super::change::{Change, decode_change};
 use super::quotas::QuotaChange;
 use super::schemas::SchemaChange;
 use super::tests::state_of_version_1;
+use super::throttles::ThrottleChange;
 use super::*;
 use crate::access::{ClusterKey, Policy, Secret};
 use crate::node::Identity;
@@ -131,6 +132,7 @@ fn commands(holder: Holder) -> Vec<Vec<u8>> {
         MetaCommand::Audited { event: "{}".to_string(), command: Some(Box::new(acls)) }.encode(),
         IdSkip::After { rollback: Rollback::Downtime { ms: 1 }, random: 1 }.encode(),
         QuotaChange { entry: quotas::tests::entry(Some("u"), Some(""), Some(1)), event: None }.encode(),
+        ThrottleChange { entry: throttles::tests::entry(Some(1), Some(1)), event: None }.encode(),
     ]
 }
 

@@ -1,7 +1,9 @@
 //! The levels of formats, and the limits on which all nodes must agree.
 
 /// The newest formats that this version understands.
-pub const LEVEL: u32 = 14;
+pub const LEVEL: u32 = 15;
+/// From this level on replication can be throttled.
+pub const THROTTLE_LEVEL: u32 = 15;
 /// From this level on there are share groups, and groups have settings and change their protocol while they run.
 pub const GROUP_LEVEL: u32 = 14;
 /// From this level on tables have a snapshot history, nested types, upserts, and a retention of their own.

@@ -1,7 +1,7 @@
 //! What all nodes know of a cluster: its nodes, its topics and who has them, its users and rules, and what consumer groups have read.
 //!
 //! The meta log is a replicated log like that of a partition. Each entry is a [`MetaCommand`], and [`MetaState`] is what
-//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `share`, `transactions`, `schemas`, `quotas`, `access` and `audit`. `change` says how another is added.
+//! they lead to. Each of its tables has one file: `nodes`, `topics`, `partitions`, `groups`, `share`, `transactions`, `schemas`, `quotas`, `throttles`, `access` and `audit`. `change` says how another is added.
 //!
 //! **Invariants.** [`MetaState::apply`] depends on nothing but the state and the command. Ids are never used again.
 
@@ -49,6 +49,7 @@ mod stored;
 mod table_settings;
 #[cfg(test)]
 mod tests;
+mod throttles;
 mod topic;
 mod topics;
 mod transaction;
@@ -73,7 +74,7 @@ pub use groups::{CommittedOffset, Generation, GroupMember, Offsets};
 pub(crate) use id_skip::{IdSkip, RESTORE_LEVEL, Rollback};
 pub use limits::{
     CONTRACT_LEVEL, GROUP_LEVEL, LEVEL, PARTITIONS_MAX, PLACEMENT_LEVEL, PRINCIPAL_LEVEL, QUOTA_LEVEL,
-    TRANSACTION_LEVEL,
+    THROTTLE_LEVEL, TRANSACTION_LEVEL,
 };
 pub(crate) use limits::{
     EAGER_MAX, GROUP_IDLE_MS, GROUPS_MAX, KAFKA_LEVEL, PRODUCER_IDS_IN_BLOCK, TABLE_HISTORY_LEVEL,
@@ -97,6 +98,7 @@ pub use share::{RecordState, SharePartition, ShareState, StateRange};
 pub(crate) use share::{ShareAnswer, ShareBudgets, ShareChange, ShareSave};
 pub use state::MetaState;
 pub(crate) use table_settings::ONLY_COPY;
+pub use throttles::{ThrottleEntry, ThrottleKey, ThrottleTable, alter_throttle};
 pub(crate) use topic::HEARTBEAT_MS;
 pub use topic::{AUDIT_TOPIC, Place, Topic, is_topic_name};
 pub use transaction::{Holder, Phase, Transaction, TransactionFault};

@@ -22,7 +22,7 @@ use super::leaders::{Eligible, choose_leaders};
 use super::limits::{
     ACCESS_LEVEL, CONTRACT_LEVEL, GROUP_LEVEL, GROUPS_MAX, KAFKA_LEVEL, LEVEL, PARTITIONS_MAX,
     PLACEMENT_LEVEL, PRODUCER_IDS_IN_BLOCK, QUOTA_LEVEL, SCHEMA_LEVEL, SKIPPED, STORE_LEVEL,
-    TABLE_HISTORY_LEVEL, TABLE_LEVEL, TRANSACTION_LEVEL,
+    TABLE_HISTORY_LEVEL, TABLE_LEVEL, THROTTLE_LEVEL, TRANSACTION_LEVEL,
 };
 use super::lists::{put_list, take_list};
 use super::nodes::{ClusterNode, FIRST_NODE, Nodes};
@@ -34,13 +34,16 @@ use super::schemas::{Layout, SchemaChange, Schemas};
 use super::settings::{Origin, is_of_store};
 use super::share::{ShareAnswer, ShareBudgets, ShareChange, SharePartition};
 use super::stored::Stored;
+use super::throttles::{ThrottleChange, ThrottleTable};
 use super::topic::{AUDIT_TOPIC, Place, Topic, is_topic_name};
 use super::topics::Topics;
 use super::transaction::TransactionFault;
 use super::transactions::{Changed, Step, TransactionChange, Transactions};
 
 /// The layout of an encoded state.
-const VERSION: u32 = 13;
+const VERSION: u32 = 14;
+/// It is written until the log needs [`THROTTLE_LEVEL`].
+const VERSION_WITHOUT_THROTTLES: u32 = 13;
 /// It is written until the log needs [`GROUP_LEVEL`].
 const VERSION_OF_LEVEL_13: u32 = 12;
 /// It is written until the log needs [`TABLE_HISTORY_LEVEL`].
@@ -88,6 +91,7 @@ pub struct MetaState {
     pub(super) transactions: Transactions,
     pub(super) schemas: Arc<Schemas>,
     pub(super) quotas: Arc<QuotaTable>,
+    pub(super) throttles: ThrottleTable,
     /// The log has had a command that a node of a lower level would not apply in the same way.
     needed_level: u32,
     has_had_tables: bool,
@@ -287,7 +291,7 @@ impl MetaState {
         self.nodes.skipped.iter().any(|&(first, end)| (first..end).contains(&node))
     }
 
-    /// How often a topic, a node, a user, a rule, a quota or a schema was added, changed or removed.
+    /// How often a topic, a node, a user, a rule, a quota, a throttle or a schema was added, changed or removed.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -530,6 +534,13 @@ impl MetaState {
         Ok(())
     }
 
+    pub(super) fn change_throttle(&mut self, ThrottleChange { entry, event }: ThrottleChange) {
+        self.need(THROTTLE_LEVEL, true);
+        self.throttles.apply(&entry);
+        self.changes += 1;
+        let _never_refused = event.map(|event| self.apply(MetaCommand::Audited { event, command: None }));
+    }
+
     pub(crate) fn change_group(&mut self, change: GroupChange) -> Result<(), Refused> {
         self.need(GROUP_LEVEL, true);
         let event = change.event().map(str::to_string);
@@ -695,7 +706,8 @@ impl MetaState {
     pub(crate) fn capture(&self) -> CapturedState {
         let mut out = FieldWriter::default();
         let version = match self.events.have_begun() || self.access != Access::default() {
-            _ if self.needed_level == GROUP_LEVEL => VERSION,
+            _ if self.needed_level == THROTTLE_LEVEL => VERSION,
+            _ if self.needed_level == GROUP_LEVEL => VERSION_WITHOUT_THROTTLES,
             _ if self.needed_level == TABLE_HISTORY_LEVEL => VERSION_OF_LEVEL_13,
             _ if self.needed_level == CONTRACT_LEVEL => VERSION_OF_LEVEL_12,
             _ if self.needed_level == QUOTA_LEVEL => VERSION_WITHOUT_CONTRACTS,
@@ -747,6 +759,9 @@ impl MetaState {
             self.groups.share.put(&mut out);
             self.groups.settings.put(&mut out);
             self.groups.classic_members().put(&mut out);
+        }
+        if version > VERSION_WITHOUT_THROTTLES {
+            self.throttles.put(&mut out);
         }
         CapturedState { head, schemas, tail: out.into_bytes() }
     }
@@ -810,6 +825,10 @@ impl MetaState {
             groups.settings = Stored::take(fields, "settings of groups")?;
             groups.set_classic_members(Stored::take(fields, "classic members")?);
         }
+        let mut throttles = ThrottleTable::default();
+        if version > VERSION_WITHOUT_THROTTLES {
+            throttles = Stored::take(fields, "throttles")?;
+        }
         fields.end()?;
         let mut state = MetaState {
             topics,
@@ -823,9 +842,11 @@ impl MetaState {
             transactions,
             schemas: Arc::new(schemas),
             quotas,
+            throttles,
             has_had_tables,
             needed_level: match version {
-                VERSION => GROUP_LEVEL,
+                VERSION => THROTTLE_LEVEL,
+                VERSION_WITHOUT_THROTTLES => GROUP_LEVEL,
                 VERSION_OF_LEVEL_13 => TABLE_HISTORY_LEVEL,
                 VERSION_OF_LEVEL_12 => CONTRACT_LEVEL,
                 VERSION_WITHOUT_CONTRACTS => QUOTA_LEVEL,

@@ -1,4 +1,4 @@
-//! Replays users, ACLs, quotas and group settings across gaps. Each of their changes has an event in the audit topic, from which a lost one is redone.
+//! Replays users, ACLs, quotas, throttles and group settings across gaps. Each of their changes has an event in the audit topic, from which a lost one is redone.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,6 +15,7 @@ use crate::meta::command::MetaCommand;
 use crate::meta::group_change::{GROUP_SETTINGS_EVENT, GroupChange};
 use crate::meta::quotas::{QUOTA_EVENT, QuotaChange};
 use crate::meta::state::MetaState;
+use crate::meta::throttles::{THROTTLE_EVENT, ThrottleChange};
 use crate::meta::topic::AUDIT_TOPIC;
 
 /// Without any ACL, everybody may do everything. This one allows nothing.
@@ -172,6 +173,10 @@ fn redo(state: &mut MetaState, event: &Value, report: &mut Report) {
         QUOTA_EVENT => {
             let Ok(entry) = serde_json::from_value(event["quota"].clone()) else { return };
             Entry::Quota(QuotaChange { entry, event: None }).apply(state);
+        }
+        THROTTLE_EVENT => {
+            let Ok(entry) = serde_json::from_value(event["throttle"].clone()) else { return };
+            Entry::Throttle(ThrottleChange { entry, event: None }).apply(state);
         }
         GROUP_SETTINGS_EVENT => {
             let Ok(changes) = serde_json::from_value(event["settings"].clone()) else { return };

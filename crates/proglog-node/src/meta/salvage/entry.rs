@@ -14,6 +14,7 @@ use crate::meta::quotas::QuotaChange;
 use crate::meta::schemas::SchemaChange;
 use crate::meta::share::ShareChange;
 use crate::meta::state::MetaState;
+use crate::meta::throttles::ThrottleChange;
 use crate::meta::transactions::{Step, TransactionChange};
 
 pub(super) enum Entry {
@@ -25,6 +26,7 @@ pub(super) enum Entry {
     Transaction(TransactionChange),
     Schema(SchemaChange),
     Quota(QuotaChange),
+    Throttle(ThrottleChange),
     Group(GroupChange),
     /// A command that means the same after a gap.
     Other(Box<dyn Change>),
@@ -41,6 +43,7 @@ impl Entry {
             .or_else(|change| change.downcast().map(|it| Entry::Transaction(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Schema(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Quota(*it)))
+            .or_else(|change| change.downcast().map(|it| Entry::Throttle(*it)))
             .or_else(|change| change.downcast().map(|it| Entry::Group(*it)))
             .or_else(|_| decode_change(bytes).map(Entry::Other))
     }
@@ -62,6 +65,7 @@ impl Entry {
             Entry::Transaction(change) => Box::new(change),
             Entry::Schema(change) => Box::new(change),
             Entry::Quota(change) => Box::new(change),
+            Entry::Throttle(change) => Box::new(change),
             Entry::Group(change) => Box::new(change),
             Entry::Other(change) => change,
         };
@@ -88,6 +92,7 @@ impl Entry {
         match (self, self.outer_command()) {
             (Entry::Schema(change), _) => change.event.as_deref(),
             (Entry::Quota(change), _) => change.event.as_deref(),
+            (Entry::Throttle(change), _) => change.event.as_deref(),
             (Entry::Group(change), _) => change.event(),
             (_, Some(MetaCommand::Audited { event, .. })) => Some(event),
             _ => None,

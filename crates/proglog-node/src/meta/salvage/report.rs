@@ -95,7 +95,7 @@ impl fmt::Display for Report {
         }
         f.write_str(
             "A lost ACL or user change without an audit event is undone, so revoked access may work again. \
-             Lost entries may also have held topic settings, quotas, empty topics or partitions, and offset commits. \
+             Lost entries may also have held topic settings, quotas, throttles, empty topics or partitions, and offset commits. \
              Check topic settings, ACLs, users and committed offsets, and that the registry has the schema ids of recent records. \
              Retention and compaction are paused until this loss is cleared",
         )

@@ -14,6 +14,7 @@ use crate::meta::audit::{event_of, sign};
 use crate::meta::change::{Change, decode_change};
 use crate::meta::quotas::QuotaChange;
 use crate::meta::schemas::SchemaChange;
+use crate::meta::throttles::ThrottleChange;
 use crate::meta::*;
 
 /// A log, its true state, and what it has left in the partitions.
@@ -501,6 +502,23 @@ fn a_lost_quota_change_is_redone_from_its_audit_event() {
         let (state, report) = history.without(&[lost]);
         assert_eq!(state.quotas, history.state.quotas);
         assert!(report.contains("quota.alter"), "{report}");
+    }
+}
+
+#[test]
+fn a_lost_throttle_change_is_redone_from_its_audit_event() {
+    let (mut history, mut indexes) = (History::default(), Vec::new());
+    history.token("root", false);
+    for (node, rate) in [(None, Some(1)), (Some(1), Some(2)), (None, None), (Some(1), Some(3))] {
+        let entry = crate::meta::throttles::tests::entry(node, rate);
+        let event = sign(entry.audit_event(), 1, history.log.len() as u64);
+        history.audit.insert(history.audit.len() as u64, serde_json::from_str(&event).unwrap());
+        indexes.push(history.write(ThrottleChange { entry, event: Some(event) }));
+    }
+    for lost in indexes {
+        let (state, report) = history.without(&[lost]);
+        assert_eq!(state.throttles, history.state.throttles);
+        assert!(report.contains("throttle.alter"), "{report}");
     }
 }
 

@@ -9,7 +9,8 @@ use proglog_replication::raft::{CHANGE_TIME, Group, State, WriteError};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::meta::{ClusterNode, MetaCommand, MetaLog, MetaState, Topic};
+use super::throttles::{self, Leadership};
+use crate::meta::{ClusterNode, MetaCommand, MetaLog, MetaState, Place, ThrottleTable, Topic};
 use crate::node::admin::Admin;
 use crate::node::admin::reassigning::Arrivals;
 use crate::node::membership::{META_VOTERS, Membership};
@@ -108,7 +109,10 @@ impl Leader {
         let is_full = self.replicas.is_nearly_full();
         let is_any_gone = self.membership.peer_states.is_any_gone();
         let mut hand_overs = 0;
-        for (name, topic) in self.replicas.topics() {
+        let topics = self.replicas.topics();
+        // Before any step, since a new replica starts copying at once.
+        self.update_throttles(&topics);
+        for (name, topic) in topics {
             for (number, nodes) in (0u32..).zip(&topic.replicas) {
                 let Ok(partition) = self.replicas.partitions.opened(topic.id, number) else { continue };
                 let group = partition.group();
@@ -166,6 +170,17 @@ impl Leader {
             self.admin.end_reassignments(arrivals).await;
         }
         is_done
+    }
+
+    fn update_throttles(&self, topics: &[(String, Topic)]) {
+        let rates = ThrottleTable::of(&self.meta);
+        let topics = topics.iter().map(|(_, topic)| topic).filter(|_| !rates.is_empty());
+        let leadership = |place: Place| Leadership {
+            leader: self.router.elected(place.0, place.1).map(|(node, _)| node),
+            isr: self.router.said_in_sync(place).unwrap_or_default(),
+        };
+        let limits = throttles::limits(self.membership.identity.id, &rates, topics, leadership);
+        self.replicas.local_groups.throttles.set(limits);
     }
 
     /// Writes down what was heard of nodes: those that start next find them.

@@ -18,6 +18,7 @@ mod retention;
 mod rollback;
 mod sessions;
 mod tables;
+mod throttles;
 mod tiering;
 mod transactions;
 mod unshared_store;

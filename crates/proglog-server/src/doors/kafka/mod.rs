@@ -33,6 +33,7 @@ mod settings;
 mod share_fetch;
 mod share_groups;
 mod share_offsets;
+mod throttles;
 mod topics;
 mod transactions;
 mod users;

@@ -1,4 +1,4 @@
-//! Showing the settings of topics, groups and nodes, and changing those of topics and groups.
+//! Showing the settings of topics, groups and nodes, and changing them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use proglog_replication::raft::LAG_TIME_MAX;
 
 use super::faults::{Because, Failure, code_of};
 use super::repeats::repeated;
-use super::{Context, group_settings};
+use super::{Context, group_settings, throttles};
 
 /// What settings can belong to.
 const TOPIC: i8 = 2;
@@ -33,28 +33,22 @@ const SET_BY_DEFAULT: i8 = 5;
 const SET_FOR_LOGGER: i8 = 6;
 const SET_FOR_GROUP: i8 = 8;
 /// What is done to a setting.
-const SET: i8 = 0;
-const UNSET: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const UNSET: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 /// Types of values.
 const BOOLEAN: i8 = 1;
 const STRING: i8 = 2;
 const INT: i8 = 3;
-const LONG: i8 = 5;
+pub(super) const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
 /// A resource is described so often in one answer: that is much larger than its name.
 const REPEATS_MAX: usize = 4;
-/// Tools set these around a reassignment, and fail if they cannot. They have no effect.
-const THROTTLES: [&str; 3] = [
-    "leader.replication.throttled.rate",
-    "follower.replication.throttled.rate",
-    "replica.alter.log.dirs.io.max.bytes.per.second",
-];
 
-fn synonym(name: &str, value: impl ToString, source: i8) -> DescribeConfigsSynonym {
+pub(super) fn synonym(name: &str, value: impl ToString, source: i8) -> DescribeConfigsSynonym {
     DescribeConfigsSynonym { name: name.to_string(), value: Some(value.to_string()), source }
 }
 
@@ -167,7 +161,8 @@ fn of_broker(context: &Context) -> Vec<Shown> {
             shown.value.iter().map(|value| synonym(&shown.name, value, shown.config_source)).collect();
         Shown { read_only: true, synonyms, ..shown }
     };
-    own.chain(of_topics).map(fixed).collect()
+    let throttles = throttles::describe(context, Some(context.node.identity().id));
+    own.chain(of_topics).map(fixed).chain(throttles).collect()
 }
 
 /// The most that any part of the node logs.
@@ -253,7 +248,8 @@ pub(super) async fn describe(context: &Context, request: DescribeConfigsRequest)
                 with_topic(context, Operation::DescribeConfigs, name, |topic| of_topic(topic).collect())
             }
             (GROUP, id) => group_settings::read(context, id).map(|settings| of_group(context, &settings)),
-            (BROKER, "") | (CLIENT_METRICS, _) => Ok(Vec::new()),
+            (BROKER, "") => Ok(throttles::describe(context, None)),
+            (CLIENT_METRICS, _) => Ok(Vec::new()),
             (LOGGER, _) => Ok(vec![root_logger()]),
             (BROKER, id) if id == context.node_id().to_string() => Ok(of_broker(context)),
             (BROKER, _) => {
@@ -336,14 +332,12 @@ async fn alter(
                 let changes = changes_of_group(configs, replaces);
                 group_settings::alter(context, &resource_name, changes, request.validate_only).await
             }
-            BROKER
-                if configs.iter().all(|config| {
-                    config.config_operation == UNSET || THROTTLES.contains(&config.name.as_str())
-                }) =>
-            {
-                context.may(Operation::AlterConfigs, Resource::CLUSTER).map_err(Failure::from)
+            BROKER if configs.iter().all(throttles::is_dynamic) => {
+                throttles::alter(context, &resource_name, configs, replaces, request.validate_only).await
             }
-            _ => invalid("only topics and groups have settings that can be changed while the server runs"),
+            _ => invalid(
+                "only the settings of topics and groups, and replication throttles, can be changed while the server runs",
+            ),
         };
         let (error_code, error_message) = Failure::fields(&changed);
         responses.push(AlterConfigsResourceResponse {

@@ -14,6 +14,7 @@ mod records;
 pub(crate) mod restore;
 mod sessions;
 mod share_groups;
+mod throttles;
 mod topics;
 pub(crate) mod transactions;
 pub(crate) mod wire;

@@ -11,11 +11,11 @@ use crate::running::{stop_all, until};
 
 const OFFSETS: &str = "__consumer_offsets";
 
-fn brokers(ids: &[i32]) -> Vec<BrokerId> {
+pub(super) fn brokers(ids: &[i32]) -> Vec<BrokerId> {
     ids.iter().copied().map(BrokerId).collect()
 }
 
-async fn reassign(at: &str, to: Option<&[i32]>) -> String {
+pub(super) async fn reassign(at: &str, to: Option<&[i32]>) -> String {
     use alter_partition_reassignments_request::*;
     let topics = one!(ReassignableTopic, name: name("t"), partitions: one!(ReassignablePartition, replicas: to.map(brokers)));
     said(
@@ -25,7 +25,7 @@ async fn reassign(at: &str, to: Option<&[i32]>) -> String {
     )
 }
 
-async fn until_placed(at: &str, ids: &[i32]) {
+pub(super) async fn until_placed(at: &str, ids: &[i32]) {
     until("the partition is there", async || {
         let partition = describe(at, "t").await.partitions.remove(0);
         partition.replica_nodes == brokers(ids) && partition.leader_id == ids[0]

@@ -28,6 +28,11 @@ impl Transactional {
         Transactional { stream: connect(running).await, id, producer }
     }
 
+    /// Goes on after a restart of the node.
+    pub(crate) async fn reconnect(&mut self, running: &Running) {
+        self.stream = connect(running).await;
+    }
+
     /// The offset, or the error.
     pub(crate) async fn write(&mut self, value: &str) -> Result<i64, String> {
         self.write_to("t", value).await

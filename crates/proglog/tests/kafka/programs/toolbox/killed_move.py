@@ -95,6 +95,6 @@ def _attempt(run, topic, backlog):
 
 
 def check(run):
-    """Copying cannot be throttled, so a move that outruns the kill is tried again with more to copy."""
+    """A move that outruns the kill is tried again with more to copy."""
     if not any(_attempt(run, f"moving-{backlog}", backlog) for backlog in (500, 1500, 4500)):
         sys.exit("each move was over before the kill")
