@@ -11,6 +11,8 @@
 //! - the cursors of two observers, a backup of `plain`, and the console's history.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -248,4 +250,34 @@ fn a_node_of_level_14_and_its_backup_keep_their_queue() {
         stop(running);
     }
     verify(&dir);
+}
+
+/// Asks for the settings of broker 1 by DescribeConfigs 1, and returns the response's bytes as text.
+fn broker_settings(address: &str) -> String {
+    let request = b"\0\0\0\x17\0\x20\0\x01\0\0\0\0\xff\xff\0\0\0\x01\x04\0\x011\xff\xff\xff\xff\0";
+    let (mut stream, mut length) = (TcpStream::connect(address).unwrap(), [0; 4]);
+    stream.write_all(request).unwrap();
+    stream.read_exact(&mut length).unwrap();
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+/// It is the node of level 14 after an upgrade. The leader's rate is its own, and the follower's is the default.
+#[test]
+fn a_node_of_level_15_and_its_backup_keep_their_throttles() {
+    read_and_write_node_and_backup("level-15");
+    let (_scratch, dir) = copy_of("level-15");
+    for name in ["lsfs-data", "backup"] {
+        let up = lsfs!("up", "--data-dir", name, "--rpc-port", "0", "--bind-addr", "127.0.0.1:0");
+        let (running, address) = wait_until_up(up.with("PROGLOG_NODE_NAME", "golden").in_dir(&dir).spawn());
+        let settings = broker_settings(&address);
+        for (side, rate) in [("leader", "1000000"), ("follower", "2000000")] {
+            assert!(
+                settings.contains(&format!("{side}.replication.throttled.rate\0\x07{rate}")),
+                "{settings:?}"
+            );
+        }
+        stop(running);
+    }
 }
