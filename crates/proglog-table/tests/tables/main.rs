@@ -4,6 +4,7 @@ mod cuts;
 mod files;
 mod fuzz;
 mod history;
+mod losses;
 mod nested;
 mod values;
 

@@ -18,6 +18,8 @@ mod fault;
 mod fuzz;
 mod header;
 #[cfg(feature = "server")]
+mod history;
+#[cfg(feature = "server")]
 mod intake;
 mod marker;
 mod record;
@@ -27,6 +29,8 @@ pub use builder::{BatchBuilder, BatchFull};
 pub use compression::{Compression, DecompressFault};
 pub use fault::BatchFault;
 pub use header::{BATCH_HEADER_BYTES, BatchHeader, Producer};
+#[cfg(feature = "server")]
+pub use history::{BatchHistory, CommonEnd};
 #[cfg(feature = "server")]
 pub use intake::{BadRecord, DECOMPRESSED_BYTES_MAX, Intake, Rejected};
 pub use marker::{Marker, TRANSACTIONAL_IDS};
