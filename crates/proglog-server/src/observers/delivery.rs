@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -75,6 +75,26 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
+/// A shell in the process group of a command, which kills the group when its input ends. The system closes that pipe however the
+/// node ends, SIGKILL included.
+struct Watchdog(Child);
+
+impl Watchdog {
+    /// `None` on a system without a shell, where the command must run all the same.
+    fn of(command: &Child) -> Option<Watchdog> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", "read line; kill -s KILL 0"]).process_group(command.id().cast_signed());
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok().map(Watchdog)
+    }
+}
+
+impl Drop for Watchdog {
+    /// It ends before its pipe is closed, and so spares what a finished command has left running on purpose.
+    fn drop(&mut self) {
+        let _has_ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
 fn run(words: &[String], alert: &str, patience: Duration, progress: &Progress) -> Result<(), ObserverError> {
     if progress.is_out_of_time() {
         return Err("its observer was stopped".into());
@@ -82,6 +102,7 @@ fn run(words: &[String], alert: &str, patience: Duration, progress: &Progress) -
     let mut command = Command::new(&words[0]);
     let mut child =
         command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).process_group(0).spawn()?;
+    let _watchdog = Watchdog::of(&child);
     // An alert fits into a pipe. The command need not read it.
     let _unread = child.stdin.take().map(|mut input| input.write_all(format!("{alert}\n").as_bytes()));
     let begun = Instant::now();
