@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use proglog_wire::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -222,6 +223,16 @@ impl Rule {
     }
 }
 
+/// Tells a record from the lost ones that had its offset. A count of the losses would go back with a restore of the node.
+fn checksum_of(record: &Candidate<'_>) -> u32 {
+    let headers = record.headers.iter().flat_map(|&(key, value)| [Some(key), value]);
+    let mut checksums = record.timestamp.to_be_bytes().to_vec();
+    for part in [record.key, record.value].into_iter().chain(headers) {
+        checksums.extend(part.map_or(-1, |bytes| i64::from(crc32c(bytes))).to_be_bytes());
+    }
+    crc32c(&checksums)
+}
+
 struct Alerting {
     rules: Vec<Rule>,
     delivery: Delivery,
@@ -236,7 +247,10 @@ impl LogObserver for Alerting {
             let Some(state) = self.state.rules.get_mut(&rule.name) else { continue };
             let Some(text) = rule.judge(state, record, now_ms) else { continue };
             let Cursor { cluster_id, topic_id, .. } = progress.cursor();
-            let event = format!("{cluster_id:.8}-{}-{partition}-{offset}", topic_id.unwrap_or_default());
+            let mut event = format!("{cluster_id:.8}-{}-{partition}-{offset}", topic_id.unwrap_or_default());
+            if progress.is_reused(*partition as usize, *offset) {
+                event = format!("{event}-{:08x}", checksum_of(record));
+            }
             let [key, value] = [key, value].map(|part| part.map(|bytes| text_of(bytes, SHOWN_BYTES)));
             let shown = json!({"partition": partition, "offset": offset, "time_ms": timestamp, "key": key, "value": value});
             self.state.waiting.push_back(rule.raise(state, progress, (event, text), shown));

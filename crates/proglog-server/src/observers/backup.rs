@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use lsfs::{Env, Reader, RecordStream, ReverseCursor, StreamOptions};
 use proglog_node::node::create_closed_dir;
-use proglog_wire::batch::{Batch, BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
+use proglog_wire::batch::{
+    Batch, BatchBuilder, BatchHistory, Compression, NewRecord, Producer, RecordHeader,
+};
 use serde::{Deserialize, Serialize};
 
 use super::life::LogObserver;
@@ -42,6 +44,26 @@ struct End {
     /// Of the topic, in the batches before it.
     records: u64,
     settings: BTreeMap<String, String>,
+    /// The histories of the cursor have only their newest batches, and that with this index has the others. They would
+    /// outweigh a trickle of records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    histories_at: Option<u64>,
+}
+
+/// Takes the newest batch out of each history.
+fn split_off_newest(histories: &mut [BatchHistory]) -> Vec<BatchHistory> {
+    histories.iter_mut().map(BatchHistory::split_off_newest).collect()
+}
+
+/// Adds the older batches of the cursor with an index. A purge may have taken that, which only leaves more in doubt after a loss.
+fn complete_histories(stream: &RecordStream, index: u64, histories: &mut [BatchHistory]) {
+    let whole = stream.read(index).ok().and_then(|it| serde_json::from_slice::<End>(&it.payload).ok());
+    let mut older = whole.unwrap_or_default().cursor.histories;
+    split_off_newest(&mut older);
+    for (history, mut older) in histories.iter_mut().zip(older) {
+        older.append(history);
+        *history = older;
+    }
 }
 
 /// The last cursor, and its index. Without one, that of the mark.
@@ -90,12 +112,25 @@ impl Backup {
             )
             .into());
         }
-        let (End { cursor: kept, records, settings }, index) = last_cursor(stream.iter_reverse(..))?;
+        let (End { cursor: mut kept, records, settings, histories_at }, index) =
+            last_cursor(stream.iter_reverse(..))?;
+        if let Some(index) = histories_at {
+            complete_histories(&stream, index, &mut kept.histories);
+        }
         if index + 1 < stream.next_index() {
             stream.truncate_after(index)?;
         }
         let batch = BatchBuilder::new(Compression::Lz4, BATCH_BYTES);
-        Ok(Copying { dir: self.dir.clone(), stream, kept, records, settings, batch, partition: 0 })
+        Ok(Copying {
+            dir: self.dir.clone(),
+            stream,
+            kept,
+            older: None,
+            records,
+            settings,
+            batch,
+            partition: 0,
+        })
     }
 }
 
@@ -104,6 +139,8 @@ struct Copying {
     stream: RecordStream,
     /// The last cursor in the stream.
     kept: Cursor,
+    /// The index of the last cursor that has whole histories, and those without their newest batches.
+    older: Option<(u64, Vec<BatchHistory>)>,
     records: u64,
     settings: BTreeMap<String, String>,
     /// Records of one partition that are not in the stream yet.
@@ -117,6 +154,19 @@ impl Copying {
             self.stream.append_buffered(BATCH, &[&self.partition.to_le_bytes(), batch].concat())?;
         }
         self.batch.set_limit(BATCH_BYTES);
+        Ok(())
+    }
+
+    fn write_cursor(&mut self, cursor: Cursor) -> Result<(), ObserverError> {
+        let (records, settings) = (self.records, self.settings.clone());
+        let mut end = End { cursor: cursor.clone(), records, settings, histories_at: None };
+        let mut older = cursor.histories.clone();
+        let newest = split_off_newest(&mut older);
+        if let Some((index, _)) = self.older.as_ref().filter(|(_, written)| *written == older) {
+            (end.cursor.histories, end.histories_at) = (newest, Some(*index));
+        }
+        let index = self.stream.append(CURSOR, &serde_json::to_vec(&end)?)?;
+        (self.kept, self.older) = (cursor, Some((end.histories_at.unwrap_or(index), older)));
         Ok(())
     }
 
@@ -179,11 +229,10 @@ impl LogObserver for Copying {
         if let Some(has) = progress.rewound.and_then(|partition| has.get_mut(partition)) {
             *has = 0;
         }
-        for (partition, (next, has)) in cursor.offsets.iter_mut().zip(has).enumerate() {
-            if has > *next {
-                *next = has;
-                cursor.last_batches.resize(cursor.last_batches.len().max(partition + 1), None);
-                cursor.last_batches[partition] = self.kept.last_batches.get(partition).copied().flatten();
+        for (partition, has) in has.into_iter().enumerate().take(cursor.offsets.len()) {
+            if has > cursor.offsets[partition] {
+                cursor.offsets[partition] = has;
+                *cursor.history(partition) = self.kept.histories.get(partition).cloned().unwrap_or_default();
             }
         }
         if cursor != self.kept {
@@ -193,9 +242,7 @@ impl LogObserver for Copying {
                 let settings = topic.settings.explicit().filter(|(name, _)| SETTINGS.contains(name));
                 self.settings = settings.map(|(name, value)| (name.to_string(), value.to_string())).collect();
             }
-            let end = End { cursor, records: self.records, settings: self.settings.clone() };
-            self.stream.append(CURSOR, &serde_json::to_vec(&end)?)?;
-            self.kept = end.cursor;
+            self.write_cursor(cursor)?;
         }
         Ok(())
     }

@@ -9,9 +9,9 @@ use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
 use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_restores};
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
-use proglog_wire::batch::{BatchHeader, Batches};
+use proglog_wire::batch::{BatchHeader, BatchHistory, Batches};
 
-use super::divergence::{LastBatch, Position};
+use super::divergence::{HISTORY_BATCHES, Position, Verdict};
 use super::freshness::Freshness;
 use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
 use super::source::{self, READ_BYTES};
@@ -138,8 +138,16 @@ pub(super) fn live(
         now.caught_up_ms.get_or_insert(post.node.now_ms());
     }
     let is_careful = post.seen().failure.is_some();
-    let progress =
-        Progress { post, life, stop_asked, now, confirmed_ms: None, wants_check: false, rewound: None };
+    let progress = Progress {
+        post,
+        life,
+        stop_asked,
+        now,
+        confirmed_ms: None,
+        wants_check: false,
+        rewound: None,
+        restored_ends: Vec::new(),
+    };
     Life {
         observer,
         progress,
@@ -272,17 +280,23 @@ impl Life {
                 if cursor.topic_id.is_some() {
                     self.observer.change_topic()?;
                 }
-                (cursor.offsets, cursor.last_batches) = (offsets, Vec::new());
+                (cursor.offsets, cursor.histories) = (offsets, Vec::new());
+                self.verified.clear();
+                self.progress.restored_ends.clear();
                 self.milestone = Milestone::default();
                 self.progress.now.caught_up_ms = self.observer.needs_tombstones().then(|| post.node.now_ms());
                 self.progress.now.missed_tombstones = false;
+                (self.progress.now.missed_records, self.progress.now.reused) = (None, Vec::new());
             }
             (cursor.cluster_id, cursor.topic_id) = (identity.cluster_id.clone(), Some(topic.id));
         }
         cursor.offsets.resize(topic.partitions as usize, 0);
-        // A cursor that was lowered has lost its last batch.
-        for (last, next) in cursor.last_batches.iter_mut().zip(&cursor.offsets) {
-            last.take_if(|last| last.next_offset() > *next);
+        // The cursor may have been lowered.
+        for (history, next) in cursor.histories.iter_mut().zip(&cursor.offsets) {
+            history.truncate(*next);
+        }
+        if let Err(reason) = self.load_restored_ends(&topic) {
+            return Ok(Err(reason));
         }
         self.progress.now.cursor = cursor;
         Ok(Ok(topic))
@@ -311,6 +325,16 @@ impl Life {
             }
         }
         cursor.restores.extend(unknown);
+        Ok(())
+    }
+
+    fn load_restored_ends(&mut self, topic: &Topic) -> Result<(), String> {
+        let (node, restores) = (&self.progress.post.node, self.restores.as_deref().unwrap_or_default());
+        if !restores.is_empty() && self.progress.restored_ends.len() != topic.partitions as usize {
+            let mut ends = vec![i64::MAX; topic.partitions as usize];
+            clamp_to_former_ends(node.env(), node.dir(), restores, topic.id, &mut ends)?;
+            self.progress.restored_ends = ends;
+        }
         Ok(())
     }
 
@@ -344,6 +368,8 @@ impl Life {
                     self.show(partition, &batches, is_at_risk)? >= end
                 }
                 Err(reason) => {
+                    // Its leader may come back with less.
+                    self.verified.remove(&partition);
                     *obstacle = Some(format!("partition {partition}: {reason}"));
                     false
                 }
@@ -385,17 +411,12 @@ impl Life {
         };
         // Offsets are reused only after a restart or an election.
         let epoch = BatchHeader::decode(&batches).ok().map(|first| first.leader_epoch);
-        if self.verified.contains(&partition)
-            && epoch == self.last_batch(partition).map(LastBatch::leader_epoch)
-        {
+        let last_epoch = self.progress.cursor().histories.get(partition).and_then(BatchHistory::leader_epoch);
+        if self.verified.contains(&partition) && epoch == last_epoch {
             return Ok(Ok(batches));
         }
         let is_rewound = self.rewind_if_diverged(topic, partition, (start, end))?;
         Ok(is_rewound.map(|is_rewound| if is_rewound { Bytes::new() } else { batches }))
-    }
-
-    fn last_batch(&self, partition: usize) -> Option<LastBatch> {
-        self.progress.cursor().last_batches.get(partition).copied().flatten()
     }
 
     /// Rewinds the cursor if the partition has lost records before it. Returns whether it has.
@@ -403,7 +424,7 @@ impl Life {
         &mut self,
         topic: &Topic,
         partition: usize,
-        ends: (i64, i64),
+        (start, end): (i64, i64),
     ) -> Result<Result<bool, String>, ObserverError> {
         let before = self.progress.cursor().offsets[partition];
         let position = Position {
@@ -411,32 +432,43 @@ impl Life {
             topic: topic.clone(),
             partition,
             next_offset: before,
-            last_batch: self.last_batch(partition),
+            history: self.progress.cursor().histories.get(partition).cloned().unwrap_or_default(),
         };
-        let diverged_at = match self.ask(|node| position.diverged_at(node, ends))? {
-            Ok(diverged_at) => diverged_at,
+        self.verified.remove(&partition);
+        let doubtful = match self.ask(|node| position.verify(node, start..end))? {
+            Ok(Verdict::Diverged(doubtful)) => doubtful,
+            Ok(Verdict::Continues(history)) => {
+                if history.next_offset().is_some() {
+                    *self.progress.now.cursor.history(partition) = history;
+                }
+                self.verified.insert(partition);
+                return Ok(Ok(false));
+            }
+            Ok(Verdict::Open) => return Ok(Ok(false)),
             Err(reason) => return Ok(Err(reason)),
         };
-        if before <= ends.1 {
-            self.verified.insert(partition);
-        }
-        if let Some(after) = diverged_at {
-            let observer = self.progress.name();
-            tracing::warn!(
-                observer,
-                partition,
-                before,
-                after,
-                "rewound a cursor, since the partition has lost records; after the rollback of a snapshot, replay the observer if the node has taken records without it"
-            );
-            let cursor = &mut self.progress.now.cursor;
-            cursor.offsets[partition] = after;
-            cursor.last_batches.get_mut(partition).and_then(Option::take);
-            self.progress.rewound = Some(partition);
+        let (observer, after) = (self.progress.name(), doubtful.end);
+        tracing::warn!(
+            observer,
+            partition,
+            before,
+            after,
+            ?doubtful,
+            "rewound a cursor, since the partition has lost records"
+        );
+        if !doubtful.is_empty() {
+            // First, since an observer that keeps its own cursor would forget the doubt in a crash.
+            self.progress.now.missed_records = Some((partition, doubtful.start, after));
             self.save()?;
-            self.progress.rewound = None;
         }
-        Ok(Ok(diverged_at.is_some()))
+        self.progress.now.reused.push((partition, doubtful.start, before));
+        let cursor = &mut self.progress.now.cursor;
+        cursor.offsets[partition] = after;
+        cursor.history(partition).truncate(doubtful.start);
+        self.progress.rewound = Some(partition);
+        self.save()?;
+        self.progress.rewound = None;
+        Ok(Ok(true))
     }
 
     /// Passes over records that were deleted, or are too many. Returns the next offset.
@@ -469,6 +501,8 @@ impl Life {
         for batch in Batches::new(batches, usize::MAX) {
             let batch = batch?;
             let header = batch.header();
+            // Before its records, since the cursor may be saved among them.
+            self.progress.now.cursor.history(partition).note(header, HISTORY_BATCHES);
             for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
                 let record = record?;
                 let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));
@@ -496,12 +530,7 @@ impl Life {
                 self.pass_gap(header.next_offset() - next, is_at_risk);
             }
             next = next.max(header.next_offset());
-            let Cursor { offsets, last_batches, .. } = &mut self.progress.now.cursor;
-            offsets[partition] = next;
-            if header.record_count > 0 {
-                last_batches.resize(offsets.len(), None);
-                last_batches[partition] = Some(LastBatch::of(header));
-            }
+            self.progress.now.cursor.offsets[partition] = next;
         }
         Ok(next)
     }

@@ -11,9 +11,8 @@ use proglog_kafka::client::ProducerIdentity;
 use proglog_kafka::client::Start;
 use proglog_node::api::{ObserverInfo, ObserverState};
 use proglog_node::node::{Node, OBSERVERS_DIR};
+use proglog_wire::batch::BatchHistory;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use super::divergence::LastBatch;
 
 /// An observer has this long to finish its record and save its cursor.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
@@ -60,8 +59,8 @@ pub struct Cursor {
     pub(super) offsets: Vec<i64>,
     /// The restores of the node that the offsets allow for. After any other one, they may be those of lost records.
     pub(super) restores: BTreeSet<String>,
-    /// By partition. If it has another batch there, it has reused offsets.
-    pub(super) last_batches: Vec<Option<LastBatch>>,
+    /// By partition. If it has other batches there, it has reused offsets.
+    pub(super) histories: Vec<BatchHistory>,
 }
 
 /// A cursor in formats that name their fields.
@@ -75,7 +74,7 @@ struct NamedFields {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     restores: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    last_batches: Vec<Option<LastBatch>>,
+    histories: Vec<BatchHistory>,
 }
 
 /// Binary formats may go by position, so they keep the released fields. After a restore, such a cursor is rewound at each start.
@@ -89,7 +88,7 @@ struct PositionalFields {
     #[serde(skip)]
     restores: BTreeSet<String>,
     #[serde(skip)]
-    last_batches: Vec<Option<LastBatch>>,
+    histories: Vec<BatchHistory>,
 }
 
 impl Serialize for Cursor {
@@ -134,6 +133,11 @@ impl Cursor {
         serde_json::from_slice(bytes).map_err(|error| format!("a cursor cannot be read: {error}").into())
     }
 
+    pub(super) fn history(&mut self, partition: usize) -> &mut BatchHistory {
+        self.histories.resize(self.histories.len().max(partition + 1), BatchHistory::default());
+        &mut self.histories[partition]
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         !self.cluster_id.is_empty()
     }
@@ -151,6 +155,25 @@ pub(super) struct Saved {
     pub(super) caught_up_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) missed_tombstones: bool,
+    /// A partition, a first offset and the one after the last, at which it may have missed records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) missed_records: Option<(usize, i64, i64)>,
+    /// In the same form, the offsets of lost records that it has seen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) reused: Vec<(usize, i64, i64)>,
+}
+
+impl Saved {
+    /// Why it counts as failing although it goes on.
+    fn alarm(&self) -> Option<String> {
+        let missed_records = self.missed_records.map(|(partition, from, until)| {
+            format!(
+                "partition {partition} has lost records, and the observer cannot tell whether it has seen those that are now at \
+                 offsets {from}..{until}. It goes on after them: start a new backup, or replay the observer"
+            )
+        });
+        missed_records.or_else(|| self.missed_tombstones.then(|| MISSED_TOMBSTONES.to_string()))
+    }
 }
 
 /// What others can see of an observer.
@@ -260,8 +283,7 @@ impl Post {
     /// All but its lag and its report.
     pub(super) fn info(&self) -> ObserverInfo {
         let Seen { saved, restarts, failure, obstacle, .. } = &*self.seen();
-        let failure =
-            failure.clone().or_else(|| saved.missed_tombstones.then(|| MISSED_TOMBSTONES.to_string()));
+        let failure = failure.clone().or_else(|| saved.alarm());
         ObserverInfo {
             name: self.name.clone(),
             topic: self.options.topic.clone(),
@@ -294,6 +316,8 @@ pub struct Progress {
     pub(super) wants_check: bool,
     /// During the save that follows a rewind: the partition whose offsets are reused from the cursor on.
     pub(super) rewound: Option<usize>,
+    /// For each partition, the lowest end at a restore of the node. Nobody knows how far the lost records went.
+    pub(super) restored_ends: Vec<i64>,
 }
 
 impl Progress {
@@ -322,6 +346,16 @@ impl Progress {
         let Some(confirmed_ms) = self.confirmed_ms else { return false };
         self.wants_check |= confirmed_ms < time_ms;
         confirmed_ms >= time_ms
+    }
+
+    /// Whether a lost record may have had this offset before.
+    pub(super) fn is_reused(&self, partition: usize, offset: i64) -> bool {
+        self.restored_ends.get(partition).is_some_and(|end| offset >= *end)
+            || self
+                .now
+                .reused
+                .iter()
+                .any(|&(of, from, until)| of == partition && (from..until).contains(&offset))
     }
 
     /// Milliseconds since 1970.

@@ -171,12 +171,15 @@ impl LogEventPublisher {
             watcher.take().ok_or("it was stopped")?.stop().await;
             let saved = blocking(move || -> Result<(), ObserverError> {
                 let life = post.next_life();
-                let replays = post.load(life).map_or(0, |(saved, _)| saved.cursor.replays) + 1;
+                let former = post.load(life).map(|(saved, _)| saved).unwrap_or_default();
+                let replays = former.cursor.replays + 1;
+                let reused = if former.cursor.topic_id == topic_id { former.reused } else { Vec::new() };
                 let restores = stored_restores(post.node.env(), post.node.dir())?.into_iter().collect();
                 let saved = Saved {
                     topic: name,
                     cursor: Cursor { cluster_id, topic_id, replays, offsets, restores, ..Cursor::default() },
                     caught_up_ms: Some(post.node.now_ms()),
+                    reused,
                     ..Saved::default()
                 };
                 post.save(life, &saved, &[])?;

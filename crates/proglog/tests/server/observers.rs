@@ -638,61 +638,163 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_a_rescue_or_a_restor
     }
 }
 
+/// A copy in which the node finds no sign of a restore.
+fn snapshot(from: &Path, to: &Path) {
+    super::golden::copy(from, to);
+    fs::remove_file(to.join("stamp")).unwrap();
+}
+
+/// Starts a node `idle_starts` times for nothing but a leader epoch, and once more for these records.
+async fn run(dir: &Path, idle_starts: usize, numbers: std::ops::Range<u64>) -> Running {
+    for _ in 0..idle_starts {
+        let running = Running::start(dir).await;
+        let topic = running.node.meta().read(|state| state.topic(TOPIC).unwrap().clone());
+        until("a leader", async || running.node.router().describe(&topic, 0).await.is_ok()).await;
+        running.stop().await;
+    }
+    let running = Running::start(dir).await;
+    produce(&running.address(), numbers).await;
+    running
+}
+
+fn start_backup(running: &Running, dir: &Path, from: Start) -> Arc<LogEventPublisher> {
+    let (publisher, backup) =
+        (LogEventPublisher::new(running.node.clone()), Backup { dir: dir.join("backup") });
+    let options = ObserverOptions { from, ..ObserverOptions::of(TOPIC) };
+    publisher.add("backup", options, move |_| backup.open()).unwrap();
+    publisher
+}
+
+/// The numbers of the records in a backup.
+fn backed_up(dir: &Path) -> Vec<u64> {
+    let mut reader = BackupReader::open(&dir.join("backup")).unwrap().unwrap();
+    let (mut numbers, mut buffer) = (Vec::new(), Vec::new());
+    while let Some((_, batch)) = reader.next_batch().unwrap() {
+        let records = batch.records(1 << 20, &mut buffer).unwrap();
+        numbers.extend(records.map(|record| batch.header().timestamp_of(&record.unwrap()) as u64 / 10));
+    }
+    numbers
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_gets_the_records_that_reuse_offsets_after_the_rollback_of_a_snapshot() {
-    // The epoch after the rollback is below, at or above that of the lost records.
-    let cases = [(2, 0, &[5, 30][..]), (0, 0, &[5, 10, 30]), (0, 2, &[5, 30])];
-    for (starts_before, starts_after, counts) in cases {
-        for &written in counts {
-            let dir = tempfile::tempdir().unwrap();
-            let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
-            let run = async |dir: &Path, starts: usize, numbers: std::ops::Range<u64>| {
-                for _ in 0..starts {
-                    let running = Running::start(dir).await;
-                    produce(&running.address(), 0..0).await;
-                    let topic = running.node.meta().read(|state| state.topic(TOPIC).unwrap().clone());
-                    until("a leader", async || running.node.router().describe(&topic, 0).await.is_ok()).await;
-                    running.stop().await;
-                }
-                let running = Running::start(dir).await;
-                produce(&running.address(), numbers).await;
-                running
-            };
-            let back_up = async |running: Running, offset: i64, records: u64| {
-                let publisher = LogEventPublisher::new(running.node.clone());
-                let backup = Backup { dir: dir.path().join("backup") };
-                publisher.add("backup", ObserverOptions::of(TOPIC), move |_| backup.open()).unwrap();
-                is(&publisher, "backup", |info| {
-                    info.offsets == [offset] && info.report["records"] == records
-                })
-                .await;
-                publisher.stop().await;
-                running.stop().await;
-            };
-            run(&lost, 0, 0..10).await.stop().await;
-            super::golden::copy(&lost, &old);
-            back_up(run(&lost, starts_before, 10..20).await, 20, 20).await;
-            let mut running = run(&old, starts_after, 20..20 + written).await;
-            if written > 10 && starts_after == 0 {
-                // The batch in the place of its last one tells the epoch of the new records, also after a later start.
-                running.stop().await;
-                running = run(&old, 0, 0..0).await;
-            }
-            back_up(running, 10 + written as i64, 20 + written).await;
-            // A restart alone rewinds nothing.
-            back_up(run(&old, 0, 99..100).await, 11 + written as i64, 21 + written).await;
+    // The epoch after the rollback is at, below or above that of the lost records.
+    let cases = [(0, 0, 5), (0, 0, 10), (0, 0, 30), (2, 0, 5), (2, 0, 30), (0, 2, 5)];
+    for (starts_before, starts_after, written) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
+        let back_up = async |running: Running, offset: i64, records: u64| {
+            let publisher = start_backup(&running, dir.path(), Start::Beginning);
+            is(&publisher, "backup", |info| {
+                info.offsets == [offset]
+                    && info.report["records"] == records
+                    && info.state == ObserverState::Running
+            })
+            .await;
+            publisher.stop().await;
+            running.stop().await;
+        };
+        run(&lost, 0, 0..10).await.stop().await;
+        snapshot(&lost, &old);
+        // The last cursor of the backup has only the newest batch of its history.
+        let running = run(&lost, starts_before, 10..14).await;
+        let publisher = start_backup(&running, dir.path(), Start::Beginning);
+        for next in [14, 17] {
+            is(&publisher, "backup", |info| info.offsets == [next as i64]).await;
+            produce(&running.address(), next..next + 3).await;
         }
+        is(&publisher, "backup", |info| info.offsets == [20]).await;
+        publisher.stop().await;
+        running.stop().await;
+
+        run(&old, starts_after, 20..20 + written).await.stop().await;
+        back_up(run(&old, 0, 0..0).await, 10 + written as i64, 20 + written).await;
+        assert!(!old.join("former-ends").exists(), "the node has noticed the rollback");
+        // A restart alone rewinds nothing.
+        back_up(run(&old, 0, 99..100).await, 11 + written as i64, 21 + written).await;
+        assert_eq!(backed_up(dir.path()), Vec::from_iter((0..20 + written).chain([99])));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_gets_the_records_that_reuse_offsets_after_cluster_recover() {
+async fn a_backup_that_cannot_tell_which_records_are_new_goes_on_with_an_alarm() {
+    let dir = tempfile::tempdir().unwrap();
+    let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
+    run(&lost, 0, 0..10).await.stop().await;
+    snapshot(&lost, &old);
+    run(&lost, 0, 10..15).await.stop().await;
+    let running = run(&lost, 0, 15..16).await;
+    let publisher = start_backup(&running, dir.path(), Start::End);
+    is(&publisher, "backup", |info| info.offsets == [16]).await;
+    produce(&running.address(), 16..17).await;
+    is(&publisher, "backup", |info| info.offsets == [17]).await;
+    publisher.stop().await;
+    running.stop().await;
+
+    // The alarm outlasts a restart.
+    for numbers in [20..50, 0..0] {
+        let running = run(&old, 0, numbers).await;
+        let publisher = start_backup(&running, dir.path(), Start::End);
+        is(&publisher, "backup", |info| info.offsets == [40]).await;
+        let info = publisher.describe("backup").await.unwrap();
+        assert_eq!(info.state, ObserverState::Failing);
+        assert!(info.reason.unwrap().contains("at offsets 0..15"));
+        publisher.stop().await;
+        running.stop().await;
+    }
+}
+
+/// Adds an observer that appends an alert for each record to the file `alerts`.
+fn add_pager(publisher: &LogEventPublisher, dir: &Path) {
+    let command = json!(["sh", "-c", "cat >> \"$0\"", dir.join("alerts")]);
+    let alerts: Alerts =
+        serde_json::from_value(json!({"command": command, "rules": [{"name": "any"}]})).unwrap();
+    publisher.add("pager", ObserverOptions::of(TOPIC), move |state| alerts.open(state)).unwrap();
+}
+
+/// The ids of its alerts, once it has sent so many.
+async fn alert_ids(dir: &Path, count: usize) -> Vec<String> {
+    let read = || fs::read_to_string(dir.join("alerts")).unwrap_or_default();
+    until("the alerts", async || read().matches('\n').count() >= count).await;
+    let id = |line: &str| line.parse::<Value>().unwrap()["id"].as_str().unwrap().to_string();
+    read().lines().map(id).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_alert_has_an_id_of_its_own_after_each_restore_and_keeps_it_in_a_replay() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, third] = ["first", "second", "third"].map(|name| dir.path().join(name));
+    let alert = async |data: &Path, numbers: std::ops::Range<u64>, count: usize| {
+        let running = run(data, 0, numbers).await;
+        let publisher = LogEventPublisher::new(running.node.clone());
+        add_pager(&publisher, dir.path());
+        (alert_ids(dir.path(), count).await, publisher, running)
+    };
+    let stop = async |(_, publisher, running): (Vec<String>, Arc<LogEventPublisher>, Running)| {
+        publisher.stop().await;
+        running.stop().await;
+    };
+    stop(alert(&first, 0..1, 1).await).await;
+    for restored in [&second, &third] {
+        super::golden::copy(&first, restored);
+    }
+    stop(alert(&first, 1..2, 2).await).await;
+    stop(alert(&second, 2..3, 3).await).await;
+    let (ids, publisher, running) = alert(&third, 3..4, 4).await;
+    assert!(ids[0].ends_with("-0-0") && ids[1].ends_with("-0-1"), "{ids:?}");
+    assert_eq!(BTreeSet::from_iter(&ids).len(), 4, "{ids:?}");
+    publisher.replay("pager", Start::Beginning).await.unwrap();
+    assert_eq!(alert_ids(dir.path(), 6).await[4..], [ids[0].as_str(), &ids[3]]);
+    stop((ids, publisher, running)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn observers_get_the_records_that_reuse_offsets_after_cluster_recover() {
     for written in [5, 30] {
         let dir = tempfile::tempdir().unwrap();
         let observe = |running: &Running| {
-            let publisher = LogEventPublisher::new(running.node.clone());
-            let backup = Backup { dir: dir.path().join("backup") };
-            publisher.add("backup", ObserverOptions::of(TOPIC), move |_| backup.open()).unwrap();
+            let publisher = start_backup(running, dir.path(), Start::Beginning);
+            add_pager(&publisher, dir.path());
             publisher
         };
         let mut nodes = super::cluster::start(dir.path(), 3).await;
@@ -713,6 +815,7 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_cluster_recover() {
         produce(&nodes[0].address(), 10..20).await;
         let publisher = observe(&nodes[0]);
         is(&publisher, "backup", |info| info.offsets == [20]).await;
+        is(&publisher, "pager", |info| info.offsets == [20]).await;
         publisher.stop().await;
         stop_all(nodes).await;
 
@@ -738,6 +841,13 @@ async fn a_backup_gets_the_records_that_reuse_offsets_after_cluster_recover() {
             info.offsets == [10 + written as i64] && info.report["records"] == 20 + written
         })
         .await;
+        let count = 20 + written as usize;
+        let ids = alert_ids(dir.path(), count).await;
+        assert_eq!(BTreeSet::from_iter(&ids).len(), count, "{ids:?}");
+        assert!(written < 30 || ids[count - 1].ends_with("-0-39"), "{ids:?}");
+        publisher.replay("pager", Start::Beginning).await.unwrap();
+        let again = alert_ids(dir.path(), 2 * count - 10).await;
+        assert_eq!(again[count..], [&ids[..10], &ids[20..]].concat());
         publisher.stop().await;
         stop_all(nodes).await;
     }
@@ -807,4 +917,27 @@ fn a_stop_kills_the_command_of_an_alert_and_the_next_start_sends_it_again() {
     wait("its end", || rustix::process::test_kill_process(pid).is_err());
     let _serving = serve(dir.path());
     wait("the alert", || read("alerts").contains("pager/any/"));
+}
+
+#[test]
+fn the_command_of_an_alert_and_its_children_end_with_a_node_that_is_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = r#"[observers.pager]
+        kind = "alerts"
+        topic = "default"
+        command = ["sh", "-c", "read alert; sleep 100 & echo $$ $! > pids; wait"]
+        timeout = "5m"
+        patience = "10m"
+        rules = [{ name = "any" }]"#;
+    fs::write(dir.path().join("config.toml"), config).unwrap();
+    let pids = || fs::read_to_string(dir.path().join("pids")).unwrap_or_default();
+    let serving = serve(dir.path());
+    serving.call("produce", "one\n");
+    wait("the command", || pids().ends_with('\n'));
+    drop(serving);
+    for pid in pids().split_whitespace() {
+        // An orphan stays a zombie where the first process reaps none.
+        let stat = || fs::read_to_string(format!("/proc/{pid}/stat"));
+        wait("its end", || stat().ok().is_none_or(|stat| stat.contains(") Z ")));
+    }
 }
