@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// Of one partition. Each costs a read in every update.
 const WITNESSES_MAX: usize = 256;
-const EPOCHS_MAX: usize = 16;
 
 /// How far a partition was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,31 +71,5 @@ impl Witnesses {
     /// The position after each witness of a partition.
     pub fn cursors(&self, partition: u32) -> Vec<Cursor> {
         self.0.get(&partition).into_iter().flatten().map(|it| it.cursor).collect()
-    }
-}
-
-/// For each partition, the fingerprint of the first batch in each of its last leader epochs. A recovery begins an epoch, which may
-/// have the number of a lost one, so these show where it has cut the partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderEpochs(BTreeMap<u32, Vec<[i64; 3]>>);
-
-impl LeaderEpochs {
-    /// Notes a partition's next batch.
-    pub fn note(&mut self, partition: u32, header: &BatchHeader) {
-        let firsts = self.0.entry(partition).or_default();
-        if firsts.last().is_none_or(|[epoch, ..]| *epoch != i64::from(header.leader_epoch)) {
-            firsts.push(fingerprint(header));
-            firsts.drain(..firsts.len().saturating_sub(EPOCHS_MAX));
-        }
-    }
-
-    /// The position after the first batch of each epoch, the oldest first.
-    pub fn cursors(&self, partition: u32) -> Vec<Cursor> {
-        let cursor = |first: &[i64; 3]| Cursor { next: first[1], last_batch: Some(*first), time_ms: None };
-        self.0.get(&partition).into_iter().flatten().map(cursor).collect()
-    }
-
-    pub(crate) fn truncate(&mut self, partition: u32, next_offset: i64) {
-        self.0.entry(partition).or_default().retain(|[_, next, _]| *next <= next_offset);
     }
 }

@@ -4,12 +4,14 @@
 //! **Invariant.** Each record of a partition from its start to its cursor is in exactly one of `files`. In an upsert table that holds
 //! for the last record of each key.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
+use proglog_wire::batch::BatchHistory;
 use serde::{Deserialize, Serialize};
 
 use crate::columns::Columns;
-use crate::cursor::{Cursor, LeaderEpochs, Witnesses};
+use crate::cursor::{Cursor, Witnesses};
 use crate::data_file::{DataFile, FULL_WEIGHT, Stretch, coalesce};
 
 /// Small files at the end of a table are merged when they are so many, and the first has at most a quarter of their weight. So a
@@ -17,6 +19,9 @@ use crate::data_file::{DataFile, FULL_WEIGHT, Stretch, coalesce};
 pub(crate) const MERGED_MIN: usize = 8;
 /// Up to this weight, all files of a table have all its columns, and a rebuild takes one update.
 pub const UNIFORM_WEIGHT_MAX: u64 = 2 * FULL_WEIGHT;
+/// The batches in `epochs`: of all partitions, since each update writes them, and the least for one.
+const HISTORY_BATCHES: usize = 8192;
+const HISTORY_BATCHES_MIN: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
@@ -24,7 +29,8 @@ pub struct Generation {
     pub cursors: Vec<Cursor>,
     #[serde(default, skip_serializing_if = "Witnesses::is_empty")]
     pub witnesses: Witnesses,
-    pub epochs: LeaderEpochs,
+    /// By partition. They show where a recovery has cut it.
+    pub epochs: BTreeMap<u32, BatchHistory>,
     /// The oldest records come first. A table without rows has one empty file, so that readers find its columns.
     pub files: Vec<DataFile>,
     /// The files that the last snapshot has, and the next one lacks.
@@ -131,6 +137,19 @@ impl Generation {
         })
     }
 
+    /// The history of a partition, and how many batches it may have.
+    pub fn history(&mut self, partition: u32) -> (&mut BatchHistory, usize) {
+        let most = (HISTORY_BATCHES / self.cursors.len().max(1)).max(HISTORY_BATCHES_MIN);
+        (self.epochs.entry(partition).or_default(), most)
+    }
+
+    /// Whether a file was written from any of these offsets.
+    pub fn covers(&self, partition: u32, offsets: &Range<i64>) -> bool {
+        let mut stretches = self.files.iter().flat_map(|file| &file.stretches);
+        stretches
+            .any(|it| it.partition == partition && it.from.max(offsets.start) < it.until.min(offsets.end))
+    }
+
     /// Continues a partition at a cursor from which on a recovery has taken back its records. Their rows stay.
     pub fn rewind(&mut self, partition: u32, cursor: Cursor) {
         for file in &mut self.files {
@@ -143,6 +162,6 @@ impl Generation {
         }
         self.cursors[partition as usize] = cursor;
         self.witnesses.forget(partition);
-        self.epochs.truncate(partition, cursor.next);
+        self.history(partition).0.truncate(cursor.next);
     }
 }

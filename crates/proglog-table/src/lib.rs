@@ -36,7 +36,7 @@ mod state;
 
 pub use builder::{BuiltFile, FileBuilder};
 pub use columns::{COLUMNS_MAX, Columns};
-pub use cursor::{Cursor, LeaderEpochs, Witnesses, fingerprint};
+pub use cursor::{Cursor, Witnesses, fingerprint};
 pub use data_file::{DataFile, Extremes, FULL_WEIGHT, Stretch};
 pub use decoding::SchemaSource;
 pub use error::FormatError;

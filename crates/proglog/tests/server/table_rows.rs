@@ -234,8 +234,7 @@ async fn the_only_copy_keeps_the_rows_that_a_restore_takes_back_and_gets_those_t
     running.stop().await;
 
     // The lost offsets, and their leader epoch, are used again before the table notices.
-    fs::remove_dir_all(site.path("a")).unwrap();
-    fs::rename(site.path("backup"), site.path("a")).unwrap();
+    restore(&site, "backup");
     let running = Running::join(&site.path("a"), "a", &[]).await;
     add(&running, &[r#"{"new": 1}"#; 4]).await;
     running.stop().await;
@@ -243,6 +242,81 @@ async fn the_only_copy_keeps_the_rows_that_a_restore_takes_back_and_gets_those_t
     assert!(matches!(add(&running, &[]).await, TableInfo { rows: 9, is_current: true, error: None, .. }));
     set(&running, "table.retention.ms", "-2").await.unwrap();
     assert_eq!(add(&running, &[]).await.rows, 7);
+    running.stop().await;
+}
+
+fn restore(site: &Site, backup: &str) {
+    fs::remove_dir_all(site.path("a")).unwrap();
+    fs::rename(site.path(backup), site.path("a")).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_has_no_record_twice_after_restores_across_many_leader_epochs() {
+    let site = Site::new();
+    let mut running = start(&site, &[("table.retention.ms", "-1")]).await;
+    add(&running, &["{}"; 3]).await;
+    for epoch in 0..18 {
+        running.stop().await;
+        if epoch < 2 {
+            copy(&site.path("a"), &site.path(&format!("backup{epoch}")));
+        }
+        running = site.start("a", &[]).await;
+        add(&running, &[r#"{"lost": 1}"#]).await;
+    }
+    for (backup, rows) in [("backup1", 22), ("backup0", 23)] {
+        running.stop().await;
+        restore(&site, backup);
+        running = site.start("a", &[]).await;
+        let table = add(&running, &[&json!({backup: 1}).to_string()]).await;
+        assert_eq!((table.rows, table.error), (rows, None));
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_copy_has_no_record_twice_when_a_rollback_opens_a_transaction_again() {
+    for is_marked in [true, false] {
+        let site = Site::new();
+        let running = start(&site, &[("table.retention.ms", "-1")]).await;
+        let mut open = Transactional::new(&running, "open", 600_000).await;
+        open.write("{}").await.unwrap();
+        add(&running, &["{}"; 3]).await;
+        running.stop().await;
+        copy(&site.path("a"), &site.path("backup"));
+        if !is_marked {
+            fs::remove_file(site.path("backup/stamp")).unwrap();
+        }
+        let running = site.start("a", &[]).await;
+        open.reconnect(&running).await;
+        assert_eq!(open.end(true).await, "ok");
+        until("the commit", async || add(&running, &[]).await.rows == 4).await;
+        running.stop().await;
+
+        restore(&site, "backup");
+        let running = site.start("a", &[]).await;
+        if !is_marked {
+            let error = add(&running, &[]).await.error;
+            assert!(error.as_ref().is_some_and(|it| it.contains("open from offset 0")), "{error:?}");
+            Transactional::new(&running, "open", 600_000).await;
+        }
+        add(&running, &[r#"{"new": 1}"#]).await;
+        until("the new record", async || add(&running, &[]).await.rows > 4).await;
+        assert_eq!(add(&running, &[]).await.rows, 5);
+        running.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_table_finds_its_damaged_state() {
+    let site = Site::new();
+    let running = start(&site, &[("table.retention.ms", "-1"), ("table.delay.ms", "0")]).await;
+    add(&running, &["{}"]).await;
+    // The writer has read it since, and so has it in its cache.
+    add(&running, &[]).await;
+    let folder = site.path("store/namespaces/tables/files/t/table.json");
+    fs::remove_dir_all(&folder).unwrap();
+    until("it is written again", async || folder.exists()).await;
+    assert!(matches!(add(&running, &[]).await, TableInfo { rows: 1, error: None, .. }));
     running.stop().await;
 }
 

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proglog_table::{Cursor, Generation};
+use proglog_table::{Cursor, Generation, fingerprint};
 
-use super::error::Fallible;
+use super::error::{Fallible, TableError};
 use super::reading::TopicReader;
 
 /// Each reads one batch.
@@ -34,32 +34,52 @@ impl TopicReader<'_> {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// The position up to which a partition still has the records that the table has read: the end of the last leader epoch whose
-    /// first batch both have.
+    /// The position up to which a partition still has the records that the table has read. An earlier one would give records a
+    /// second row, and a later one none.
     pub(super) async fn common_end(
         &self,
         table: &Generation,
         partition: u32,
         offsets: &Range<i64>,
     ) -> Fallible<Cursor> {
-        let (mut low, mut high) = (offsets.start, offsets.end.min(table.cursors[partition as usize].next));
-        let (firsts, mut epoch) = (table.epochs.cursors(partition), None);
-        for first in firsts.iter().rev().filter(|first| first.next <= high) {
-            if first.next <= offsets.start || self.continues(partition, first).await? {
-                (low, epoch) = (low.max(first.next), first.last_batch.map(|[epoch, ..]| epoch));
-                break;
+        let history = table.epochs.get(&partition).cloned().unwrap_or_default();
+        let position = table.cursors[partition as usize].next;
+        let header_at = |offset| self.header_at(partition, offset);
+        let common = history.common_end(position, offsets, header_at).await?;
+        let (next, unknown) = (common.unknown_from, common.unknown_from..common.offset);
+        if table.covers(partition, &unknown) {
+            return Err(TableError::UnknownRows { partition, offsets: unknown });
+        } else if next == offsets.end && next < position && next < self.log_end(partition).await? {
+            return Err(TableError::OpenTransaction { partition, offset: next });
+        }
+        let last = if next > offsets.start { header_at(next - 1).await? } else { None };
+        Ok(Cursor { next, last_batch: last.as_ref().map(fingerprint), time_ms: None })
+    }
+
+    /// The next offset of a partition, with its open transactions. 0 if a recovery has lost the partition.
+    async fn log_end(&self, partition: u32) -> Fallible<i64> {
+        let topic = self.tables.with_topic(self.id, |_, it| it.clone()).ok_or(TableError::Removed)?;
+        if partition >= topic.partitions {
+            return Ok(0);
+        }
+        let described = self.tables.router.describe(&topic, partition).await;
+        Ok(described.map_err(|fault| TableError::Partition(partition, fault))?.next_offset)
+    }
+
+    /// Has each history end at its cursor. It does not after a rewind, or if the table has read without one.
+    pub(super) async fn complete_histories(
+        &self,
+        table: &mut Generation,
+        topic: &[Range<i64>],
+    ) -> Fallible<()> {
+        for (at, offsets) in topic.iter().enumerate().take(table.cursors.len()) {
+            let (partition, position) = (at as u32, table.cursors[at].next);
+            if position > offsets.start {
+                let (history, most) = table.history(partition);
+                let header_at = |offset| self.header_at(partition, offset);
+                history.note_before((position, most), offsets, header_at).await?;
             }
         }
-        // Without such an epoch it reads all again: a row twice shows, and a missing one does not.
-        while low < high && epoch.is_some() {
-            let middle = low + (high - low) / 2;
-            match self.fingerprint_at(partition, middle).await? {
-                Some([found, ..]) if Some(found) != epoch => high = middle,
-                _ => low = middle + 1,
-            }
-        }
-        let last_batch =
-            if low > offsets.start { self.fingerprint_at(partition, low - 1).await? } else { None };
-        Ok(Cursor { next: low.min(offsets.end), last_batch, time_ms: None })
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Why a table is not updated or read.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use proglog_partition::tier::TierError;
@@ -55,6 +56,15 @@ pub enum TableError {
         "{object} is damaged in the object store ({reason}): put it back from a backup. It is not rebuilt, since {ONLY_COPY}"
     )]
     DamagedOnlyCopy { object: String, reason: String },
+    #[error(
+        "partition {partition} has lost records, and the table cannot tell whether it has those at offsets {offsets:?}: restore a \
+         newer backup. It is not rebuilt, since {ONLY_COPY}"
+    )]
+    UnknownRows { partition: u32, offsets: Range<i64> },
+    #[error(
+        "partition {partition} has lost records, and the table waits for the transaction that is open from offset {offset}"
+    )]
+    OpenTransaction { partition: u32, offset: i64 },
     #[error("table.direct needs the folder {0} of the object store, which has other objects")]
     DirectFolderTaken(String),
     #[error("the metadata for table.direct is not written: {0}")]

@@ -93,7 +93,7 @@ pub(in crate::node) struct Progress {
     /// Whether the plain objects of `table.direct` are known to match the last publication.
     pub(super) is_mirrored: bool,
     pub(super) scrubbed_at: Option<Instant>,
-    /// The objects of its damaged data files, by their paths in `data/`.
+    /// The objects of its damaged data files and state, by their paths in its folder.
     pub(super) damaged: BTreeMap<String, String>,
 }
 

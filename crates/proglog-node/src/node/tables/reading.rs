@@ -83,23 +83,19 @@ impl TopicReader<'_> {
         }
     }
 
-    /// The fingerprint of the batch with an offset. `None` if it is deleted.
-    pub(super) async fn fingerprint_at(&self, partition: u32, offset: i64) -> Fallible<Option<[i64; 3]>> {
+    /// That of the batch with an offset. `None` if it is deleted.
+    pub(super) async fn header_at(&self, partition: u32, offset: i64) -> Fallible<Option<BatchHeader>> {
         let Read::Batches(batches) = self.read(partition, offset, 1).await? else { return Ok(None) };
         let header = BatchHeader::decode(&batches);
-        Ok(Some(fingerprint(&header.map_err(|it| TableError::Read {
-            partition,
-            offset,
-            cause: it.to_string(),
-        })?)))
+        header.map(Some).map_err(|it| TableError::Read { partition, offset, cause: it.to_string() })
     }
 
     /// Whether the batch before a cursor is still the one that was read, as far as the topic can tell.
     pub(super) async fn continues(&self, partition: u32, cursor: &Cursor) -> Fallible<bool> {
         Ok(self
-            .fingerprint_at(partition, cursor.next - 1)
+            .header_at(partition, cursor.next - 1)
             .await?
-            .is_none_or(|found| cursor.last_batch == Some(found)))
+            .is_none_or(|found| cursor.last_batch == Some(fingerprint(&found))))
     }
 
     /// Reads as [`scan`] will follow it, unless its sink gets full.

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use proglog_partition::tier::{Publication, TierError};
-use proglog_table::TableState;
+use proglog_table::{STATE_FILE, TableState};
 use proglog_wire::threads::lock;
-use seekfs::View;
 
 use super::error::{Fallible, TableError};
 use super::progress::{Decided, Progress, Summary};
@@ -51,7 +50,7 @@ impl Tables {
         if wish.is_none()
             && self.note(id, is_idle)
             && self.info(&name, id, self.glance(id).await.as_ref()).is_current
-            && !self.is_missing(&name).await
+            && !self.lacks_state(&name, id).await
         {
             return;
         }
@@ -76,11 +75,17 @@ impl Tables {
         self.update(name, self.id_of(name)?, None).await.ok()
     }
 
-    /// A user may have deleted the namespace, or a sweep may have seen the table turned off for a moment.
-    async fn is_missing(&self, name: &str) -> bool {
+    /// A user may have deleted the namespace, or a sweep may have seen the table turned off for a moment. A damaged state hides
+    /// the table's files, and no update of an idle table would find it.
+    async fn lacks_state(&self, name: &str, id: u32) -> bool {
         let Ok(tier) = self.tier() else { return false };
-        let lacks_it = |view: View| view.tree().file(&state_path(name)).is_none();
-        tier.present().await.is_ok_and(|view| view.is_none_or(lacks_it))
+        let Ok(view) = tier.present().await else { return false };
+        let Some(file) = view.as_ref().and_then(|view| view.tree().file(&state_path(name))) else {
+            return true;
+        };
+        let Err(TierError::Damaged { object, .. }) = tier.check(file).await else { return false };
+        self.note(id, |progress| progress.damaged.insert(STATE_FILE.to_string(), object));
+        true
     }
 
     async fn update(&self, name: &str, id: u32, wish: Option<&Wish>) -> Fallible<Decided> {

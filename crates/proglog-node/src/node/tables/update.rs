@@ -99,6 +99,9 @@ impl<'a> Update<'a> {
         }
         self.note_only_copy().await?;
         self.follow_recovery().await?;
+        if self.state.is_only_copy {
+            self.writing.reader.complete_histories(&mut self.state.current, &self.topic).await?;
+        }
         let partitions = self.topic.len().max(self.state.current.cursors.len());
         self.state.current.cursors.resize(partitions, Cursor::default());
         self.topic.resize(partitions, 0..0);
@@ -347,6 +350,10 @@ impl<'a> Update<'a> {
         }
         state.is_direct = settings.is_direct;
         let metadata = state.finish(before.as_ref(), writing.version(), &writing.location(), now_ms)?;
+        if tables.note(id, |progress| progress.damaged.contains_key(STATE_FILE)) {
+            // A cache may have served the state. With other bytes, it gets another object.
+            state.updated_ms = now_ms;
+        }
         if before.as_ref() != Some(&state) {
             tables.note(id, |progress| progress.is_mirrored = false);
             writing.upload_metadata(metadata).await?;

@@ -137,7 +137,8 @@ impl<'a> Writing<'a> {
             table.cursors[partition as usize] = cursor;
             for header in headers {
                 table.witnesses.note(partition, header);
-                table.epochs.note(partition, header);
+                let (history, most) = table.history(partition);
+                history.note(header, most);
             }
         };
         // A failure discards all files of the update. So after one, each is published by itself, up to the fault.
