@@ -7,7 +7,7 @@ use crate::backup::{at, start};
 use crate::damage::flip_bit;
 use crate::lsfs;
 use crate::support::{Running, Scratch, contents, files, wait_until};
-use crate::up::{stop, wait_until_up};
+use crate::up::{get, stop, wait_until_up};
 
 const ROWS: u64 = 100;
 
@@ -197,5 +197,49 @@ fn a_table_that_is_the_only_copy_is_recovered_although_no_topic_is_tiered() {
     let file = data_object(&store, "tables");
     let (running, address) = start_on(&new, &store, "topics");
     expect_table_to_go_on(&address, &store, "tables", &file);
+    stop(running);
+}
+
+#[test]
+fn a_damaged_state_hides_only_its_own_table_from_a_listing_and_raises_an_alarm() {
+    let scratch = Scratch::new();
+    let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
+    let (running, address) = start(&data);
+    for topic in ["damaged", "sound", "secret"] {
+        let settings = "-c table.enable=true -c table.retention.ms=365d";
+        at(&address, &format!("topics create {topic} {settings}")).run().expect(0);
+        at(&address, &format!("produce -q {topic}")).input(b"{}\n").expect(0);
+        at(&address, &format!("tables sync {topic}")).run().expect(0);
+    }
+    stop(running);
+    let (state, moved) =
+        (data.join("objects/namespaces/tables/files/damaged/table.json"), scratch.path("moved"));
+    fs::rename(&state, &moved).unwrap();
+
+    let acls = ["namespace:tables", "topic:damaged", "topic:sound"]
+        .map(|it| format!("p, anonymous, {it}, consume\n"));
+    fs::write(&policy, acls.concat()).unwrap();
+    let (running, address) = wait_until_up(
+        lsfs!("up", "--rpc-port", "0", "--data-dir", &data, "--acl-policy-file", &policy).spawn(),
+    );
+    let catalog = "/v1/iceberg/v1/namespaces/topics/tables";
+    let listed = |path: &str| {
+        let answer = get(&address, path);
+        assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
+        ["damaged", "sound", "secret"].map(|name| answer.contains(name))
+    };
+    assert_eq!(listed(catalog), [true, true, false]);
+    for listing in
+        ["/tables?list-type=2", "/tables?list-type=2&delimiter=/", "/tables?versions", "/list?ns=tables"]
+    {
+        assert_eq!(listed(listing), [false, true, false], "{listing}");
+    }
+    let loaded = get(&address, &format!("{catalog}/damaged"));
+    assert!(loaded.starts_with("HTTP/1.1 503") && loaded.contains("table.json"), "{loaded}");
+    wait_until("the table has an error", || {
+        get(&address, "/v1/tables").contains("put it back from a backup")
+    });
+    fs::rename(&moved, &state).unwrap();
+    wait_until("it is listed again", || listed("/tables?list-type=2") == [true, true, false]);
     stop(running);
 }
