@@ -458,6 +458,7 @@ impl MetaState {
             }
             MetaCommand::RemoveNode { id } => {
                 self.nodes.remove(id)?;
+                self.throttles.remove_node(id);
                 self.note_change();
             }
         }

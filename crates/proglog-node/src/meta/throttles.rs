@@ -45,10 +45,6 @@ pub(crate) enum ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
-    pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, ThrottledReplicas::Listed(listed) if listed.is_empty())
-    }
-
     pub(crate) fn contains(&self, partition: u32, node: u64) -> bool {
         match self {
             ThrottledReplicas::All => true,
@@ -128,6 +124,10 @@ impl ThrottleTable {
         self.rates.is_empty()
     }
 
+    pub(super) fn remove_node(&mut self, node: u64) {
+        self.rates.retain(|(owner, _), _| *owner != Some(node));
+    }
+
     pub(crate) fn apply(&mut self, entry: &ThrottleEntry) {
         for (key, rate) in &entry.rates {
             match rate {
@@ -181,6 +181,9 @@ pub(super) mod tests {
         table.apply(&entry(Some(1), None));
         assert_eq!(rates(&table), [Some(20), Some(20)]);
         assert_eq!(table.effective(1, ThrottleKey::Follower), None);
+        table.apply(&entry(Some(2), Some(30)));
+        table.remove_node(2);
+        assert_eq!(rates(&table), [Some(20), Some(20)]);
     }
 
     /// These bytes are the stored format. Never change them.

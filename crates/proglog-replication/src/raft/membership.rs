@@ -284,23 +284,25 @@ impl<S: State> Group<S> {
         Some(voters)
     }
 
-    /// The learners that are out of sync with this leader, each with a number that changes when it receives entries or a part of a snapshot,
-    /// or waits for a throttle.
+    /// The learners that are out of sync with this leader, each with a number that changes when it receives entries or a part of a snapshot.
+    /// Those that only wait for a throttle are left out.
     #[doc(hidden)]
     pub fn lagging_learners(&self) -> Vec<(u64, Option<u64>)> {
         let in_sync = self.members_in_sync().unwrap_or_default();
         let sent = lock(&self.consensus.snapshots_sent).clone();
-        let waits = lock(&self.consensus.throttle_waits).clone();
+        let throttled = self.consensus.throttled_followers();
         self.consensus.read(|replica| {
             let progress = |node: u64| {
                 replica
                     .matched(node)
                     .into_iter()
                     .chain(sent.get(&node).map(|(_, bytes)| *bytes))
-                    .chain(waits.get(&node).map(|(_, count)| *count))
                     .reduce(u64::wrapping_add)
             };
-            let lagging = replica.members().learners().filter(|node| !in_sync.contains(node));
+            let lagging = replica
+                .members()
+                .learners()
+                .filter(|node| !in_sync.contains(node) && !throttled.contains(node));
             lagging.map(|node| (node, progress(node))).collect()
         })
     }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use proglog_wire::threads::lock;
 use tokio::time::Instant;
@@ -41,12 +43,31 @@ impl TokenBucket {
 
 /// The replication throttles of a node.
 #[derive(Default)]
-pub struct Throttles(Mutex<BTreeMap<ThrottleScope, TokenBucket>>);
+pub struct Throttles {
+    buckets: Mutex<BTreeMap<ThrottleScope, TokenBucket>>,
+    waiters: AtomicU32,
+}
+
+/// Counts a read among those that wait, until it is dropped.
+pub(super) struct Waiter<'a>(&'a AtomicU32);
+
+impl Waiter<'_> {
+    /// The time until its next try. All waiters together try at most a thousand times a second.
+    pub(super) fn interval(&self) -> Duration {
+        Duration::from_millis(self.0.load(Ordering::Relaxed).max(100).into())
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
 
 impl Throttles {
     /// Replaces all limits. A scope that stays keeps its balance.
     pub fn set(&self, limits: BTreeMap<ThrottleScope, ThrottleLimit>) {
-        let (mut buckets, now) = (lock(&self.0), Instant::now());
+        let (mut buckets, now) = (lock(&self.buckets), Instant::now());
         buckets.retain(|scope, _| limits.contains_key(scope));
         for (scope, limit) in limits {
             let balance = buckets.remove(&scope).map_or(0.0, |mut before| {
@@ -59,7 +80,7 @@ impl Throttles {
 
     /// Charges `bytes` to each limit of a replica, unless one of them is used up. Returns whether they may be sent.
     pub(super) fn try_take(&self, group: u64, node: u64, bytes: usize) -> bool {
-        let mut buckets = lock(&self.0);
+        let mut buckets = lock(&self.buckets);
         let mut buckets = Vec::from_iter(buckets_of(&mut buckets, group, node));
         let is_allowed = buckets.iter().all(|bucket| bucket.balance > 0.0);
         if is_allowed {
@@ -68,9 +89,14 @@ impl Throttles {
         is_allowed
     }
 
+    pub(super) fn waiter(&self) -> Waiter<'_> {
+        self.waiters.fetch_add(1, Ordering::Relaxed);
+        Waiter(&self.waiters)
+    }
+
     /// Corrects the estimate that [`Throttles::try_take`] has charged.
     pub(super) fn settle(&self, group: u64, node: u64, estimated: usize, sent: usize) {
-        for bucket in buckets_of(&mut lock(&self.0), group, node) {
+        for bucket in buckets_of(&mut lock(&self.buckets), group, node) {
             bucket.balance += estimated as f64 - sent as f64;
         }
     }
@@ -90,8 +116,6 @@ fn buckets_of(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn limit(rate: u64, replicas: &[(u64, u64)]) -> ThrottleLimit {

@@ -8,6 +8,7 @@ use proglog_wire::threads::lock;
 
 use super::Admin;
 use crate::api::StatusFinding;
+use crate::meta::ThrottleTable;
 use crate::node::layout::group_of;
 use crate::node::replicas::led::LedPartition;
 
@@ -61,6 +62,14 @@ impl Admin {
         if self.meta.is_full() {
             let text = "The metadata log is full: delete consumer groups or topics";
             findings.push(alarm(text.to_string(), "lsfs groups list"));
+        }
+        if !ThrottleTable::of(&self.meta).is_empty() {
+            // Kafka's tool leaves the rates until `--verify`, and they also slow the recovery of a node.
+            findings.push(StatusFinding {
+                text: "Replication throttles are set, so replicas may catch up slowly".to_string(),
+                is_alarm: false,
+                command: "kafka-configs.sh --describe --entity-type brokers".to_string(),
+            });
         }
         if let Some(full) = led.iter().find(|one| one.partition.aborted_transactions() >= ABORTED_MAX) {
             let name = self.log_name(group_of(full.place));

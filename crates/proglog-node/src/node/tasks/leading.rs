@@ -111,7 +111,7 @@ impl Leader {
         let mut hand_overs = 0;
         let topics = self.replicas.topics();
         // Before any step, since a new replica starts copying at once.
-        self.update_throttles(&topics);
+        self.update_throttles(&topics).await;
         for (name, topic) in topics {
             for (number, nodes) in (0u32..).zip(&topic.replicas) {
                 let Ok(partition) = self.replicas.partitions.opened(topic.id, number) else { continue };
@@ -172,14 +172,14 @@ impl Leader {
         is_done
     }
 
-    fn update_throttles(&self, topics: &[(String, Topic)]) {
+    async fn update_throttles(&self, topics: &[(String, Topic)]) {
         let rates = ThrottleTable::of(&self.meta);
-        let topics = topics.iter().map(|(_, topic)| topic).filter(|_| !rates.is_empty());
+        let topics = if rates.is_empty() { &[] } else { topics };
         let leadership = |place: Place| Leadership {
             leader: self.router.elected(place.0, place.1).map(|(node, _)| node),
             isr: self.router.said_in_sync(place).unwrap_or_default(),
         };
-        let limits = throttles::limits(self.membership.identity.id, &rates, topics, leadership);
+        let limits = throttles::limits(self.membership.identity.id, &rates, topics, leadership).await;
         self.replicas.local_groups.throttles.set(limits);
     }
 

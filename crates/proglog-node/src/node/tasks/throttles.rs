@@ -16,20 +16,23 @@ pub(super) struct Leadership {
 }
 
 /// The limits of the node `here`. They also cover the partitions that it only follows, since it may be elected at any time.
-pub(super) fn limits<'a>(
+pub(super) async fn limits(
     here: u64,
     rates: &ThrottleTable,
-    topics: impl Iterator<Item = &'a Topic>,
+    topics: &[(String, Topic)],
     leadership: impl Fn(Place) -> Leadership,
 ) -> BTreeMap<ThrottleScope, ThrottleLimit> {
     let mut limits = BTreeMap::<ThrottleScope, ThrottleLimit>::new();
     let mut senders = BTreeMap::<ThrottleScope, BTreeSet<u64>>::new();
-    for topic in topics {
+    for (_, topic) in topics {
         let [of_leaders, of_followers] = ThrottleKey::ALL.map(|key| topic.settings.throttled_replicas(key));
-        if of_leaders.is_empty() && of_followers.is_empty() {
-            continue;
-        }
         for (number, nodes) in (0u32..).zip(&topic.replicas) {
+            if !of_leaders.contains(number, here)
+                && !nodes.iter().any(|node| of_followers.contains(number, *node))
+            {
+                continue;
+            }
+            tokio::task::coop::consume_budget().await;
             let Leadership { leader, isr } = leadership((topic.id, number));
             for &node in nodes.iter().filter(|node| **node != here && !isr.contains(node)) {
                 let scopes = [
@@ -60,7 +63,7 @@ mod tests {
     use crate::meta::{MetaCommand, MetaState, ThrottleEntry};
 
     /// Node 1 leads partitions 0 and 2, and node 2 leads partition 1. Node 3 is out of sync with 0 and 1.
-    fn limits_of_node_1(leaders: &str, followers: &str) -> Vec<(ThrottleScope, u64, Vec<u32>)> {
+    async fn limits_of_node_1(leaders: &str, followers: &str) -> Vec<(ThrottleScope, u64, Vec<u32>)> {
         let settings = [("leader", leaders), ("follower", followers)]
             .map(|(side, list)| (format!("@user:{side}.replication.throttled.replicas"), list.to_string()));
         let mut state = MetaState::default();
@@ -79,20 +82,20 @@ mod tests {
             assert!(limit.replicas.iter().all(|(_, node)| *node == 3));
             (0..3).filter(|number| limit.replicas.contains(&(group_of((topic.id, *number)), 3))).collect()
         };
-        let limits = limits(1, &rates, [&topic].into_iter(), leadership);
+        let limits = limits(1, &rates, &[("t".into(), topic.clone())], leadership).await;
         limits.iter().map(|(scope, limit)| (*scope, limit.rate, partitions(limit))).collect()
     }
 
-    #[test]
-    fn only_listed_replicas_outside_the_isr_are_throttled() {
-        assert_eq!(limits_of_node_1("", ""), []);
-        assert_eq!(limits_of_node_1("*", ""), [(ThrottleScope::Leader, 500, vec![0, 1])]);
-        assert_eq!(limits_of_node_1("0:1,1:2,2:1", "0:2"), [(ThrottleScope::Leader, 500, vec![0])]);
+    #[tokio::test]
+    async fn only_listed_replicas_outside_the_isr_are_throttled() {
+        assert_eq!(limits_of_node_1("", "").await, []);
+        assert_eq!(limits_of_node_1("*", "").await, [(ThrottleScope::Leader, 500, vec![0, 1])]);
+        assert_eq!(limits_of_node_1("0:1,1:2,2:1", "0:2").await, [(ThrottleScope::Leader, 500, vec![0])]);
     }
 
-    #[test]
-    fn the_leaders_that_send_to_a_follower_share_its_rate() {
-        assert_eq!(limits_of_node_1("", "0:3,2:3"), [(ThrottleScope::Follower(3), 100, vec![0])]);
-        assert_eq!(limits_of_node_1("", "*"), [(ThrottleScope::Follower(3), 50, vec![0, 1])]);
+    #[tokio::test]
+    async fn the_leaders_that_send_to_a_follower_share_its_rate() {
+        assert_eq!(limits_of_node_1("", "0:3,2:3").await, [(ThrottleScope::Follower(3), 100, vec![0])]);
+        assert_eq!(limits_of_node_1("", "*").await, [(ThrottleScope::Follower(3), 50, vec![0, 1])]);
     }
 }

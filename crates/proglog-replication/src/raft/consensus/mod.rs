@@ -10,6 +10,7 @@ mod leadership;
 mod outbound;
 mod proposals;
 mod storage;
+mod throttling;
 mod turn;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -40,6 +41,7 @@ use crate::metrics::Metrics;
 use crate::supervisor::panic_message;
 use proposals::Proposals;
 pub(crate) use proposals::{Command, Outcome};
+use throttling::CatchUps;
 use turn::{Applicable, Schedule};
 
 /// Why a log has stopped that has not failed.
@@ -62,8 +64,7 @@ pub(crate) struct Consensus {
     pub(crate) around: Surroundings,
     /// By node: the last index of the newest snapshot sent to it, and the most bytes of it that the node has confirmed.
     pub(crate) snapshots_sent: Mutex<BTreeMap<u64, (u64, u64)>>,
-    /// By node: the index at which a throttle last held its entries back, and a count that rises while one does.
-    pub(crate) throttle_waits: Mutex<BTreeMap<u64, (u64, u64)>>,
+    catch_ups: Mutex<CatchUps>,
     core: Mutex<Core>,
     signals: Arc<Signals>,
     /// Notified after each turn.
@@ -133,7 +134,7 @@ impl Consensus {
                 gate: gate(Arc::clone(&signals).into()),
                 around,
                 snapshots_sent: Mutex::default(),
-                throttle_waits: Mutex::default(),
+                catch_ups: Mutex::default(),
                 core: Mutex::new(Core {
                     replica,
                     timer: None,

@@ -4,14 +4,13 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::Wake;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use lsfs_raft::{SnapshotChunk, SnapshotReader, Vote};
 use proglog_wire::parts::Parts;
 use proglog_wire::threads::{blocking, lock};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Consensus, Core};
 use crate::cluster::{CATCH_UP_BYTES, Lane, Link, LinkError};
@@ -26,8 +25,6 @@ use crate::raft::transport::wire::{Message, SnapshotPart, TakenPart, encode_appe
 const PART_BYTES: usize = 1 << 20;
 /// Smaller requests also go to a congested link. A group has few in flight.
 const SMALL_BYTES: usize = 4 << 10;
-/// A throttled read asks this often, so it soon notices a new rate, or that writes need its follower.
-const THROTTLE_POLL: Duration = Duration::from_millis(100);
 
 impl Consensus {
     pub(super) fn link(&self, node: u64, lane: Lane) -> Option<Arc<Link>> {
@@ -104,7 +101,7 @@ impl Consensus {
     /// Sends a follower entries that have left the cache.
     async fn catch_up(self: Arc<Self>, id: RequestId, indexes: Range<u64>) -> io::Result<()> {
         let is_wanted = |replica: &Replica| replica.is_current(id) && replica.log().start() <= indexes.start;
-        let is_charged = self.wait_for_throttles(id.to, indexes.start, is_wanted).await;
+        let is_charged = self.wait_for_throttles(id, indexes.start, is_wanted).await;
         let mut reserved = BATCH_BYTES;
         let (entries, permit) = loop {
             let permit = match self.link(id.to, Lane::Entries) {
@@ -122,10 +119,8 @@ impl Consensus {
             // A large entry is read again within its budget. Waiting for more while holding some could deadlock.
             reserved = bytes;
         };
-        if is_charged {
-            let bytes = entries.iter().flatten().map(Entry::size).sum();
-            self.around.throttles.settle(self.gate.liveness.group, id.to, BATCH_BYTES, bytes);
-        }
+        let bytes = entries.iter().flatten().map(Entry::size).sum();
+        self.settle_throttles(id.to, indexes.start, bytes, is_charged);
         let sent = self.update(|core| {
             let entries = if is_wanted(&core.replica) { entries? } else { Vec::new() };
             core.replica.on_entries_read(id, entries);
@@ -133,39 +128,6 @@ impl Consensus {
             Ok(())
         });
         sent.unwrap_or(Ok(()))
-    }
-
-    /// Waits until a batch from `index` on may be sent to a follower. Returns whether its throttles were charged for one.
-    async fn wait_for_throttles(
-        &self,
-        follower: u64,
-        index: u64,
-        is_wanted: impl Fn(&Replica) -> bool,
-    ) -> bool {
-        let is_retry = lock(&self.throttle_waits).get(&follower).is_some_and(|(last, _)| *last == index);
-        while !self.around.throttles.try_take(self.gate.liveness.group, follower, BATCH_BYTES) {
-            let may_wait = |replica: &Replica| is_wanted(replica) && self.commits_without(replica, follower);
-            if self.check().is_err() || !self.read(may_wait) {
-                return false;
-            }
-            // Waiting counts as progress, unless the follower has failed to store these entries before.
-            if !is_retry {
-                let mut waits = lock(&self.throttle_waits);
-                let (last, count) = waits.entry(follower).or_default();
-                (*last, *count) = (index, *count + 1);
-            }
-            sleep(THROTTLE_POLL).await;
-        }
-        true
-    }
-
-    /// Whether the other voters can commit, so that holding a follower back delays no write.
-    fn commits_without(&self, replica: &Replica, follower: u64) -> bool {
-        let heard = self.gate.liveness.heard(replica);
-        let keeps_up =
-            |node: u64| heard.contains(&node) && replica.matched(node) >= Some(replica.committed());
-        !replica.members().is_voter(follower)
-            || !keeps_up(follower) && replica.members().is_quorum(|node| node == self.node || keeps_up(node))
     }
 
     async fn send_snapshot(self: Arc<Self>, id: RequestId, leader: Vote) -> io::Result<()> {

@@ -336,7 +336,7 @@ async fn alter(
                 throttles::alter(context, &resource_name, configs, replaces, request.validate_only).await
             }
             _ => invalid(
-                "only the settings of topics and groups, and replication throttles, can be changed while the server runs",
+                "only the settings of topics and groups, and the replication.throttled.rate of brokers, can be changed while the server runs",
             ),
         };
         let (error_code, error_message) = Failure::fields(&changed);

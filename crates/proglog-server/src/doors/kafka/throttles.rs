@@ -58,7 +58,6 @@ pub(super) async fn alter(
     replaces: bool,
     validate_only: bool,
 ) -> Result<(), Failure> {
-    context.catch_up().await;
     context.may(Operation::AlterConfigs, Resource::CLUSTER)?;
     let mut entry = ThrottleEntry { node: broker.trim().parse().ok(), ..ThrottleEntry::default() };
     entry.rates.extend(ThrottleKey::ALL.into_iter().filter(|_| replaces).map(|key| (key, None)));
@@ -79,7 +78,7 @@ pub(super) async fn alter(
         // Earlier releases accept the request, so a reassignment must not fail while one of them is a member.
         if meta.read(MetaState::level) < THROTTLE_LEVEL {
             tracing::warn!(
-                "replication is not throttled until all nodes have level {THROTTLE_LEVEL}: upgrade them"
+                "a replication throttle is discarded, since a node is below level {THROTTLE_LEVEL}: upgrade it, and set the rate again"
             );
             return Ok(());
         }

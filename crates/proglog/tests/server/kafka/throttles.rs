@@ -44,18 +44,17 @@ async fn fill(leader: &Running) {
     }
 }
 
-/// Waits until the leader has reported ten steps of a learner's progress, and checks that they were all waits.
+/// Waits until a learner lacks the whole backlog, and yet does not count as stuck.
 async fn until_held_back(leader: &Running, learner: u64) {
     let partition = leader.node.partition("t", 0).await.unwrap();
-    let mut seen = std::collections::BTreeSet::new();
-    until("the learner waits", || {
-        seen.extend(partition.group().lagging_learners());
-        std::future::ready(seen.len() > 10)
+    until("the learner waits", async || {
+        let (lagging, status) = (partition.group().lagging_learners(), partition.group().status());
+        status.learners.contains(&learner)
+            && status.lags.get(&learner).is_none_or(|lag| *lag >= BACKLOG as u64)
+            && lagging.is_empty()
+            && partition.group().lagging_learners().is_empty()
     })
     .await;
-    let status = partition.group().status();
-    assert!(status.learners.contains(&learner), "{status:?}");
-    assert!(status.lags.get(&learner).is_none_or(|lag| *lag >= BACKLOG as u64), "{status:?}");
 }
 
 #[tokio::test]
@@ -95,19 +94,24 @@ async fn a_move_keeps_to_the_rate_of_either_side_while_writes_continue() {
     let nodes = crate::cluster::start(dir.path(), 2).await;
     let at = nodes[0].address();
     create_on(&at, &[1]).await;
-    fill(&nodes[0]).await;
-    assert_eq!(alter(&at, "1", LEADER, Some("0")).await, "ok");
-    assert_eq!(reassign(&at, Some(&[2])).await, "ok");
-    until_held_back(&nodes[0], 2).await;
+    // Node 1 first sends the partition, and then receives it.
+    for (from, to, key, next_rate) in [(0, 2, LEADER, None), (1, 1, FOLLOWER, Some("5000000"))] {
+        let partition = nodes[from].node.partition("t", 0).await.unwrap();
+        until("it has one replica", async || partition.group().members().is_some_and(|all| all.len() == 1))
+            .await;
+        fill(&nodes[from]).await;
+        assert_eq!(alter(&at, "1", key, Some("0")).await, "ok");
+        assert_eq!(reassign(&at, Some(&[to])).await, "ok");
+        until_held_back(&nodes[from], to as u64).await;
+        let last = append_when_led(&nodes[from].node, "t", b"meanwhile").await.unwrap();
+        until_held_back(&nodes[from], to as u64).await;
+        let findings = nodes[0].node.admin().health_now().findings;
+        assert!(findings.iter().any(|it| it.text.contains("throttles") && !it.is_alarm), "{findings:?}");
 
-    assert_eq!(alter(&at, "2", FOLLOWER, Some("0")).await, "ok");
-    assert_eq!(alter(&at, "1", LEADER, None).await, "ok");
-    until_held_back(&nodes[0], 2).await;
-    assert_eq!(append_when_led(&nodes[0].node, "t", b"meanwhile").await.unwrap(), BACKLOG);
-
-    assert_eq!(alter(&at, "2", FOLLOWER, Some("5000000")).await, "ok");
-    until_placed(&at, &[2]).await;
-    assert_eq!(append_when_led(&nodes[1].node, "t", b"last").await.unwrap(), BACKLOG + 1);
+        assert_eq!(alter(&at, "1", key, next_rate).await, "ok");
+        until_placed(&at, &[to]).await;
+        assert_eq!(append_when_led(&nodes[1 - from].node, "t", b"moved").await.unwrap(), last + 1);
+    }
     stop_all(nodes).await;
 }
 
