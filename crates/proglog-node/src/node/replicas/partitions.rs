@@ -268,9 +268,10 @@ impl Partitions {
         self.slots().len()
     }
 
-    /// How many could not be opened, or have failed since.
+    /// How many could not be opened, or have failed since. One that was stopped for its removal has not failed.
     pub(crate) fn failed(&self) -> usize {
-        let opened: Vec<_> = self.slots().values().filter_map(|slot| slot.opened.borrow().clone()).collect();
+        let kept = |slot: &Slot| slot.opened.borrow().clone().filter(|_| !slot.is_removed);
+        let opened: Vec<_> = self.slots().values().filter_map(kept).collect();
         opened.iter().filter(|opened| !opened.as_ref().is_ok_and(|open| open.fault().is_none())).count()
     }
 

@@ -7,7 +7,7 @@ use proglog::meta::{CommittedOffset, MetaCommand};
 
 use super::*;
 use crate::clients::read_all;
-use crate::running::{stop_all, until};
+use crate::running::{PATIENCE, stop_all, until};
 
 const OFFSETS: &str = "__consumer_offsets";
 
@@ -60,6 +60,25 @@ async fn a_partition_moves_with_its_records_but_not_to_a_dead_node() {
     assert_eq!(reassign(&at, Some(&[1])).await, "ok");
     until_placed(&at, &[1]).await;
     assert_eq!(crate::cluster::append_when_led(&nodes[0].node, "t", b"last").await.unwrap(), 3);
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_deleted_after_a_move_does_not_count_as_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = crate::cluster::start(dir.path(), 2).await;
+    let (at, first) = (nodes[0].address(), &nodes[0].node);
+    create(&at, "t", "").await;
+    crate::cluster::append_when_led(first, "t", b"moves").await.unwrap();
+    let id = first.meta().read(|state| state.topic("t").unwrap().id);
+    assert_eq!(reassign(&at, Some(&[2])).await, "ok");
+    // Without pauses, since the deletion takes only milliseconds.
+    let watch = async {
+        while first.replicas().partition_of(id, 0).is_ok() {
+            assert_eq!(first.admin().with_figures(|figures, _| figures.stopped_logs).await, 0);
+        }
+    };
+    tokio::time::timeout(PATIENCE, watch).await.expect("the replica is deleted");
     stop_all(nodes).await;
 }
 
