@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 use seekfs::manifest::Entry;
 use seekfs::{Error, OpenFile, View};
@@ -95,7 +96,15 @@ impl Paths {
                 while allowed.len() < ASKED_AT_ONCE.min(most - shown.len()) {
                     let Some(entry) = entries.next() else { break };
                     if rules.shows(namespace, &entry.file.path) {
-                        asked.push(rules.hides(namespace, view, &entry.file.path));
+                        let is_folder = entry.is_folder;
+                        // Damage in one folder must not fail the listing of its siblings. A listing of its files does fail,
+                        // since one without them would pass for complete.
+                        asked.push(rules.hides(namespace, view, &entry.file.path).map(
+                            move |hides| match hides {
+                                Err(error) if is_folder && error.is_damage() => Ok(false),
+                                hides => hides,
+                            },
+                        ));
                         allowed.push(entry);
                     }
                 }

@@ -201,7 +201,7 @@ fn a_table_that_is_the_only_copy_is_recovered_although_no_topic_is_tiered() {
 }
 
 #[test]
-fn a_damaged_state_hides_only_its_own_table_from_a_listing_and_raises_an_alarm() {
+fn a_damaged_state_fails_only_requests_for_its_own_files_and_raises_an_alarm() {
     let scratch = Scratch::new();
     let (data, policy) = (scratch.path("data"), scratch.path("policy.csv"));
     let (running, address) = start(&data);
@@ -229,10 +229,15 @@ fn a_damaged_state_hides_only_its_own_table_from_a_listing_and_raises_an_alarm()
         ["damaged", "sound", "secret"].map(|name| answer.contains(name))
     };
     assert_eq!(listed(catalog), [true, true, false]);
-    for listing in
-        ["/tables?list-type=2", "/tables?list-type=2&delimiter=/", "/tables?versions", "/list?ns=tables"]
-    {
-        assert_eq!(listed(listing), [false, true, false], "{listing}");
+    assert_eq!(listed("/tables?list-type=2&delimiter=/"), [true, true, false]);
+    assert_eq!(listed("/tables?list-type=2&prefix=sound/"), [false, true, false]);
+    for path in [
+        "/tables?list-type=2",
+        "/tables?list-type=2&prefix=damaged/",
+        "/tables/damaged/metadata/version-hint.text",
+    ] {
+        let answer = get(&address, path);
+        assert!(answer.starts_with("HTTP/1.1 500"), "{path}: {answer}");
     }
     let loaded = get(&address, &format!("{catalog}/damaged"));
     assert!(loaded.starts_with("HTTP/1.1 503") && loaded.contains("table.json"), "{loaded}");
@@ -240,6 +245,9 @@ fn a_damaged_state_hides_only_its_own_table_from_a_listing_and_raises_an_alarm()
         get(&address, "/v1/tables").contains("put it back from a backup")
     });
     fs::rename(&moved, &state).unwrap();
-    wait_until("it is listed again", || listed("/tables?list-type=2") == [true, true, false]);
+    wait_until("its files are listed again", || {
+        get(&address, "/tables?list-type=2").starts_with("HTTP/1.1 200")
+    });
+    assert_eq!(listed("/tables?list-type=2"), [true, true, false]);
     stop(running);
 }

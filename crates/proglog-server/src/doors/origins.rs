@@ -3,7 +3,6 @@
 //! **Invariant** (of the writers). The publication that puts a topic's first file into a folder removes those of earlier topics.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use proglog_wire::threads::lock;
@@ -21,16 +20,9 @@ struct Origin {
     topic_id: u32,
 }
 
-#[derive(Default)]
-struct Known {
-    id: OnceCell<Option<u32>>,
-    /// Whether the log has said that the file is damaged.
-    is_reported: AtomicBool,
-}
-
 /// The topic ids in those files, by their hashes. The state of a table can have megabytes, and each request needs it.
 #[derive(Default)]
-pub(super) struct Origins(Mutex<HashMap<FileHash, Arc<Known>>>);
+pub(super) struct Origins(Mutex<HashMap<FileHash, Arc<OnceCell<Option<u32>>>>>);
 
 impl Origins {
     /// The id of the topic whose tiered records a path has. `None` if the version does not say.
@@ -46,28 +38,18 @@ impl Origins {
 
     async fn read(&self, version: &View, path: &str) -> seekfs::Result<Option<u32>> {
         let Ok(file) = version.file(path) else { return Ok(None) };
-        let entry = self.entry(file.about().hash);
-        let Known { id: known, is_reported } = &*entry;
+        let known = self.entry(file.about().hash);
         let read = async move {
             let bytes = file.read_whole(0..file.about().size).await?;
             Ok::<_, seekfs::Error>(
                 serde_json::from_slice::<Origin>(&bytes).ok().map(|origin| origin.topic_id),
             )
         };
-        match known.get_or_try_init(move || read).await {
-            Ok(id) => Ok(*id),
-            // One folder must not fail the listing of all. It is not remembered, since the file may be put back.
-            Err(error) if error.is_damage() => {
-                if !is_reported.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(path, %error, "the file is damaged, so only admins see the files of its folder");
-                }
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        let id = *known.get_or_try_init(move || read).await?;
+        Ok(id)
     }
 
-    fn entry(&self, hash: FileHash) -> Arc<Known> {
+    fn entry(&self, hash: FileHash) -> Arc<OnceCell<Option<u32>>> {
         let mut known = lock(&self.0);
         if known.len() >= KNOWN_MAX {
             known.clear();
