@@ -101,8 +101,7 @@ async fn overview(
         (Reverse(one.reads), &one.path).cmp(&(Reverse(other.reads), &other.path))
     });
     // The counters are of use while the store is down, too.
-    let (used, mut reading) =
-        (first_shown(&fs, &paths, &used, READING_MAX).await.unwrap_or_default(), Vec::new());
+    let (used, mut reading) = (first_shown(&fs, &paths, &used, READING_MAX).await, Vec::new());
     for file in used {
         let Ok(view) = fs.view(&file.namespace, None).await else { continue };
         if paths.open(&file.namespace, &view, &file.path).await.is_ok() {

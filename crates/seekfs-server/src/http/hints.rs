@@ -123,10 +123,10 @@ pub(super) async fn advisor(
     let mut files = fs.hashed_files_in_use();
     files.retain(|(file, _)| file.namespace == query.ns);
     files.sort_by_key(|(file, _)| Reverse(file.reads));
-    let hot = first_shown(&fs, &paths, &files, NAMED_MAX).await?;
+    let hot = first_shown(&fs, &paths, &files, NAMED_MAX).await;
     files.retain(|(file, _)| file.waited >= Duration::from_millis(1));
     files.sort_by_key(|(file, _)| Reverse(file.waited));
-    let waited = first_shown(&fs, &paths, &files, NAMED_MAX).await?;
+    let waited = first_shown(&fs, &paths, &files, NAMED_MAX).await;
     let [hot, waited] = [hot, waited].map(|files| files.iter().map(FileLine::from).collect());
     Ok(Json(Advice { hot, waited }))
 }
