@@ -9,8 +9,10 @@ use proglog_wire::batch::{BatchHeader, BatchHistory};
 
 use super::source;
 
-/// The batches that a cursor remembers of a partition. It is saved each second.
-pub(super) const HISTORY_BATCHES: usize = 16;
+/// The batches that a cursor remembers of each partition. They share a budget, since it is saved each second.
+pub(super) fn history_batches(partitions: usize) -> usize {
+    (2048 / partitions.max(1)).clamp(4, 16)
+}
 
 /// Where an observer is in a partition.
 #[derive(Debug)]
@@ -27,6 +29,8 @@ pub(super) enum Verdict {
     Continues(BatchHistory),
     /// Nothing shows a loss so far.
     Open,
+    /// A batch that the observer has read cannot be read now, for this reason.
+    Unreadable(String),
     /// The observer has not seen the records from the end of this range on. It may have missed those within it.
     Diverged(Range<i64>),
 }
@@ -37,14 +41,14 @@ impl Position {
         let header_at = |offset| self.header_at(&node, offset);
         let reached = self.next_offset.max(self.history.next_offset().unwrap_or(0));
         if reached <= offsets.end {
-            // A batch that is damaged, or in a store that is down, must not hold up those after it.
-            let Ok(has_lost) = self.history.has_lost(&offsets, header_at).await else {
-                return Ok(Verdict::Open);
+            let has_lost = match self.history.has_lost(&offsets, header_at).await {
+                Ok(has_lost) => has_lost,
+                Err(reason) => return Ok(Verdict::Unreadable(reason)),
             };
             if !has_lost {
-                let mut history = self.history.clone();
-                let noted =
-                    history.note_before((self.next_offset, HISTORY_BATCHES), &offsets, header_at).await;
+                let (mut history, most) =
+                    (self.history.clone(), history_batches(self.topic.partitions as usize));
+                let noted = history.note_before((self.next_offset, most), &offsets, header_at).await;
                 return Ok(noted.map_or(Verdict::Open, |()| Verdict::Continues(history)));
             }
         }

@@ -1,6 +1,6 @@
 //! One life of an observer: from its saved state until it fails or is stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_rest
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::{BatchHeader, BatchHistory, Batches};
 
-use super::divergence::{HISTORY_BATCHES, Position, Verdict};
+use super::divergence::{Position, Verdict, history_batches};
 use super::freshness::Freshness;
 use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
 use super::source::{self, READ_BYTES};
@@ -20,9 +20,12 @@ use crate::filter::Candidate;
 
 /// An observer at the end of its topic looks this often, or less often for over 100 partitions. Were it woken for each batch, producers would pay for that.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The cursor is saved this often, and so much later for each [`STATE_BYTES_A_SECOND`] of state.
+/// The cursor is saved this often, and so much later for each [`STATE_BYTES_A_SECOND`] of state and cursor.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 const STATE_BYTES_A_SECOND: usize = 256 << 10;
+/// A partition waits this long for the batch that shows whether it continues the cursor. Damage, or a store that is down, must
+/// not hold up the later records for ever.
+const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Code that is shown the records of a topic, those of each partition in their order.
 ///
@@ -117,6 +120,8 @@ struct Life {
     verified: BTreeSet<usize>,
     /// When it may next verify those in which it has nothing to read. That asks their leaders, and must not slow the others.
     verify_at: Instant,
+    /// Since when the batches that would verify a partition cannot be read.
+    unreadable_since: BTreeMap<usize, Instant>,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -160,6 +165,7 @@ pub(super) fn live(
         milestone: Milestone::default(),
         verified: BTreeSet::new(),
         verify_at: Instant::now(),
+        unreadable_since: BTreeMap::new(),
     }
     .run()
 }
@@ -207,7 +213,8 @@ impl Life {
         let state = self.observer.state();
         let (report, series) = (self.observer.report(), self.observer.series());
         self.progress.save(&state)?;
-        self.save_at = Instant::now() + SAVE_EVERY * (1 + state.len() / STATE_BYTES_A_SECOND) as u32;
+        let bytes = state.len() + self.progress.cursor().encode().len();
+        self.save_at = Instant::now() + SAVE_EVERY * (1 + bytes / STATE_BYTES_A_SECOND) as u32;
         let mut seen = self.progress.post.seen();
         (seen.saved, seen.report, seen.series) = (self.progress.now.clone(), report, series);
         Ok(())
@@ -286,7 +293,7 @@ impl Life {
                 self.milestone = Milestone::default();
                 self.progress.now.caught_up_ms = self.observer.needs_tombstones().then(|| post.node.now_ms());
                 self.progress.now.missed_tombstones = false;
-                (self.progress.now.missed_records, self.progress.now.reused) = (None, Vec::new());
+                (self.progress.now.missed_records, self.progress.now.reused) = (Vec::new(), Vec::new());
             }
             (cursor.cluster_id, cursor.topic_id) = (identity.cluster_id.clone(), Some(topic.id));
         }
@@ -435,6 +442,7 @@ impl Life {
             history: self.progress.cursor().histories.get(partition).cloned().unwrap_or_default(),
         };
         self.verified.remove(&partition);
+        let unreadable_since = self.unreadable_since.remove(&partition).unwrap_or_else(Instant::now);
         let doubtful = match self.ask(|node| position.verify(node, start..end))? {
             Ok(Verdict::Diverged(doubtful)) => doubtful,
             Ok(Verdict::Continues(history)) => {
@@ -445,6 +453,22 @@ impl Life {
                 return Ok(Ok(false));
             }
             Ok(Verdict::Open) => return Ok(Ok(false)),
+            Ok(Verdict::Unreadable(reason)) => {
+                self.unreadable_since.insert(partition, unreadable_since);
+                if unreadable_since.elapsed() < VERIFY_PATIENCE {
+                    return Ok(Err(reason));
+                }
+                if before < end {
+                    let observer = self.progress.name();
+                    tracing::warn!(
+                        observer,
+                        partition,
+                        reason,
+                        "continues unverified: replay it if the partition has lost records"
+                    );
+                }
+                return Ok(Ok(false));
+            }
             Err(reason) => return Ok(Err(reason)),
         };
         let (observer, after) = (self.progress.name(), doubtful.end);
@@ -458,7 +482,7 @@ impl Life {
         );
         if !doubtful.is_empty() {
             // First, since an observer that keeps its own cursor would forget the doubt in a crash.
-            self.progress.now.missed_records = Some((partition, doubtful.start, after));
+            self.progress.now.missed_records.push((partition, doubtful.start, after));
             self.save()?;
         }
         self.progress.now.reused.push((partition, doubtful.start, before));
@@ -498,11 +522,12 @@ impl Life {
     /// Shows the records after the cursor. Returns the next offset. If it `is_at_risk`, gaps may have had tombstones that it needs.
     fn show(&mut self, partition: usize, batches: &[u8], is_at_risk: bool) -> Result<i64, ObserverError> {
         let (mut next, mut decompressed) = (self.progress.cursor().offsets[partition], Vec::new());
+        let most = history_batches(self.progress.cursor().offsets.len());
         for batch in Batches::new(batches, usize::MAX) {
             let batch = batch?;
             let header = batch.header();
             // Before its records, since the cursor may be saved among them.
-            self.progress.now.cursor.history(partition).note(header, HISTORY_BATCHES);
+            self.progress.now.cursor.history(partition).note(header, most);
             for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
                 let record = record?;
                 let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));

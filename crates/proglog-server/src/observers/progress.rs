@@ -155,9 +155,9 @@ pub(super) struct Saved {
     pub(super) caught_up_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) missed_tombstones: bool,
-    /// A partition, a first offset and the one after the last, at which it may have missed records.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) missed_records: Option<(usize, i64, i64)>,
+    /// Where it may have missed records: each has a partition, a first offset and the one after the last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missed_records: Vec<(usize, i64, i64)>,
     /// In the same form, the offsets of lost records that it has seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) reused: Vec<(usize, i64, i64)>,
@@ -166,10 +166,11 @@ pub(super) struct Saved {
 impl Saved {
     /// Why it counts as failing although it goes on.
     fn alarm(&self) -> Option<String> {
-        let missed_records = self.missed_records.map(|(partition, from, until)| {
+        let missed_records = self.missed_records.split_first().map(|((partition, from, until), others)| {
+            let more = if others.is_empty() { String::new() } else { format!(", and in {} more ranges", others.len()) };
             format!(
                 "partition {partition} has lost records, and the observer cannot tell whether it has seen those that are now at \
-                 offsets {from}..{until}. It goes on after them: start a new backup, or replay the observer"
+                 offsets {from}..{until}{more}. It goes on after them: start a new backup, or replay the observer"
             )
         });
         missed_records.or_else(|| self.missed_tombstones.then(|| MISSED_TOMBSTONES.to_string()))
