@@ -81,7 +81,7 @@ impl Throttles {
     /// Charges `bytes` to each limit of a replica, unless one of them is used up. Returns whether they may be sent.
     pub(super) fn try_take(&self, group: u64, node: u64, bytes: usize) -> bool {
         let mut buckets = lock(&self.buckets);
-        let mut buckets = Vec::from_iter(buckets_of(&mut buckets, group, node));
+        let mut buckets = buckets_of(&mut buckets, group, node);
         let is_allowed = buckets.iter().all(|bucket| bucket.balance > 0.0);
         if is_allowed {
             buckets.iter_mut().for_each(|bucket| bucket.balance -= bytes as f64);
@@ -107,11 +107,11 @@ fn buckets_of(
     buckets: &mut BTreeMap<ThrottleScope, TokenBucket>,
     group: u64,
     node: u64,
-) -> impl Iterator<Item = &mut TokenBucket> {
-    buckets.values_mut().filter(move |bucket| bucket.limit.replicas.contains(&(group, node))).map(|bucket| {
-        bucket.refill(Instant::now());
-        bucket
-    })
+) -> Vec<&mut TokenBucket> {
+    let mut found =
+        Vec::from_iter(buckets.values_mut().filter(|it| it.limit.replicas.contains(&(group, node))));
+    found.iter_mut().for_each(|bucket| bucket.refill(Instant::now()));
+    found
 }
 
 #[cfg(test)]

@@ -34,6 +34,10 @@ pub(super) async fn limits(
             }
             tokio::task::coop::consume_budget().await;
             let Leadership { leader, isr } = leadership((topic.id, number));
+            if (1..topic.settings.min_insync_replicas().min(nodes.len())).contains(&isr.len()) {
+                // Writes are refused until another replica has caught up.
+                continue;
+            }
             for &node in nodes.iter().filter(|node| **node != here && !isr.contains(node)) {
                 let scopes = [
                     (ThrottleScope::Leader, ThrottleKey::Leader, here, &of_leaders),
@@ -63,13 +67,17 @@ mod tests {
     use crate::meta::{MetaCommand, MetaState, ThrottleEntry};
 
     /// Node 1 leads partitions 0 and 2, and node 2 leads partition 1. Node 3 is out of sync with 0 and 1.
-    async fn limits_of_node_1(leaders: &str, followers: &str) -> Vec<(ThrottleScope, u64, Vec<u32>)> {
+    async fn limits_of_node_1(
+        leaders: &str,
+        followers: &str,
+        min_insync: u32,
+    ) -> Vec<(ThrottleScope, u64, Vec<u32>)> {
         let settings = [("leader", leaders), ("follower", followers)]
             .map(|(side, list)| (format!("@user:{side}.replication.throttled.replicas"), list.to_string()));
+        let settings =
+            [&settings[..], &[("@user:min.insync.replicas".into(), min_insync.to_string())]].concat();
         let mut state = MetaState::default();
-        state
-            .apply(MetaCommand::CreateTopic { name: "t".into(), partitions: 3, settings: settings.into() })
-            .unwrap();
+        state.apply(MetaCommand::CreateTopic { name: "t".into(), partitions: 3, settings }).unwrap();
         let topic = Topic { replicas: vec![vec![1, 2, 3]; 3], ..state.topic("t").unwrap().clone() };
         let mut rates = ThrottleTable::default();
         let both = [(ThrottleKey::Leader, Some(500)), (ThrottleKey::Follower, Some(100))];
@@ -88,14 +96,19 @@ mod tests {
 
     #[tokio::test]
     async fn only_listed_replicas_outside_the_isr_are_throttled() {
-        assert_eq!(limits_of_node_1("", "").await, []);
-        assert_eq!(limits_of_node_1("*", "").await, [(ThrottleScope::Leader, 500, vec![0, 1])]);
-        assert_eq!(limits_of_node_1("0:1,1:2,2:1", "0:2").await, [(ThrottleScope::Leader, 500, vec![0])]);
+        assert_eq!(limits_of_node_1("", "", 2).await, []);
+        assert_eq!(limits_of_node_1("*", "", 2).await, [(ThrottleScope::Leader, 500, vec![0, 1])]);
+        assert_eq!(limits_of_node_1("0:1,1:2,2:1", "0:2", 2).await, [(ThrottleScope::Leader, 500, vec![0])]);
+    }
+
+    #[tokio::test]
+    async fn a_partition_below_its_minimum_isr_is_not_throttled() {
+        assert_eq!(limits_of_node_1("*", "*", 3).await, []);
     }
 
     #[tokio::test]
     async fn the_leaders_that_send_to_a_follower_share_its_rate() {
-        assert_eq!(limits_of_node_1("", "0:3,2:3").await, [(ThrottleScope::Follower(3), 100, vec![0])]);
-        assert_eq!(limits_of_node_1("", "*").await, [(ThrottleScope::Follower(3), 50, vec![0, 1])]);
+        assert_eq!(limits_of_node_1("", "0:3,2:3", 2).await, [(ThrottleScope::Follower(3), 100, vec![0])]);
+        assert_eq!(limits_of_node_1("", "*", 2).await, [(ThrottleScope::Follower(3), 50, vec![0, 1])]);
     }
 }
