@@ -49,6 +49,7 @@ mod stored;
 mod table_settings;
 #[cfg(test)]
 mod tests;
+mod throttle_requests;
 mod throttles;
 mod topic;
 mod topics;
@@ -98,7 +99,8 @@ pub use share::{RecordState, SharePartition, ShareState, StateRange};
 pub(crate) use share::{ShareAnswer, ShareBudgets, ShareChange, ShareSave};
 pub use state::MetaState;
 pub(crate) use table_settings::ONLY_COPY;
-pub use throttles::{ThrottleEntry, ThrottleKey, ThrottleTable, alter_throttle};
+pub use throttle_requests::alter_throttle;
+pub use throttles::{ThrottleEntry, ThrottleKey, ThrottleTable};
 pub(crate) use topic::HEARTBEAT_MS;
 pub use topic::{AUDIT_TOPIC, Place, Topic, is_topic_name};
 pub use transaction::{Holder, Phase, Transaction, TransactionFault};

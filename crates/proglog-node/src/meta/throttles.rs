@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::catalog::{FOLLOWER_THROTTLED_REPLICAS, LEADER_THROTTLED_REPLICAS};
-use super::change::Change;
-use super::log::{MetaError, MetaLog};
 use super::setting::words_of;
 use super::settings::TopicSettings;
 use super::stored::stored;
@@ -105,11 +103,6 @@ stored!(enum ThrottleKey {
 });
 
 impl ThrottleTable {
-    /// The rates that a node knows.
-    pub fn of(meta: &MetaLog) -> ThrottleTable {
-        meta.read(|state| state.throttles.clone())
-    }
-
     /// The rate that was set for a node, or with `None` the default.
     pub fn get(&self, node: Option<u64>, key: ThrottleKey) -> Option<u64> {
         self.rates.get(&(node, key)).copied()
@@ -136,28 +129,6 @@ impl ThrottleTable {
             };
         }
     }
-}
-
-/// Sets and removes the rates of one node. This node must have caught up with the metadata log.
-///
-/// # Errors
-/// If a node is too old to enforce a rate, or the log does not take the change.
-pub async fn alter_throttle(
-    meta: &MetaLog,
-    entry: ThrottleEntry,
-    validate_only: bool,
-) -> Result<(), MetaError> {
-    let table = ThrottleTable::of(meta);
-    // Kafka's tool removes the rates after every reassignment. That must not lock older nodes out.
-    if entry.rates.iter().all(|(key, rate)| rate.is_none() && table.get(entry.node, *key).is_none()) {
-        return Ok(());
-    }
-    let change = ThrottleChange { entry, event: None };
-    match validate_only {
-        true => meta.read(|state| change.check_level(state.level()))?,
-        false => meta.change(&change).await?,
-    }
-    Ok(())
 }
 
 #[cfg(test)]
