@@ -173,7 +173,14 @@ fn compaction_gaps_are_no_lag() {
         serde_json::from_str::<Value>(&serving.call("group list --json", "")).unwrap()["groups"][0]["lag"]
             .clone()
     };
-    wait("a lag without the gap", || lag() == 4);
+    let mut last = None;
+    wait("a lag without the gap", || {
+        let now = lag();
+        if last.replace(now.clone()).as_ref() != Some(&now) {
+            eprintln!("lag {now}: {}", serving.call("group describe g --json", ""));
+        }
+        now == 4
+    });
     // The record at offset 2 is still there, and the one at 3 is not.
     for is_warned in [false, true] {
         let shift = ["group", "reset", "g", "--topic", "t", "--to", "+1", "--server", &serving.server];
