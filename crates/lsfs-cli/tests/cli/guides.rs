@@ -274,8 +274,10 @@ fn a_download_starts_once_and_never_on_the_port_of_a_stranger() {
     drop(stranger);
     let (_, greeting) = steps("README.md").swap_remove(0);
     terminal.enter("./lsfs up", &greeting);
-    terminal
-        .enter("./lsfs up", &greeting.split("Ctrl-C").next().unwrap().replace("(new)", "(it was already)"));
+    let again = greeting.split("Ctrl-C").next().unwrap().replace("(new)", "(it was already)");
+    // This process does not know the ACLs of the one that runs.
+    let hint = "terminal, with your credentials if the node needs a login:";
+    terminal.enter("./lsfs up", &again.replace("terminal:", hint));
     for _ in 0..10 {
         let recovered =
             greeting.replace("(new)", "(was not stopped cleanly; nothing acknowledged was lost; 2 ms)");
