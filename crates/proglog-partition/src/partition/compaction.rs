@@ -149,6 +149,10 @@ impl Partition {
         Compacted { offset: progress.clean.offset, sweeps: progress.sweeps }
     }
 
+    pub(super) fn sweeps(&self) -> u64 {
+        lock(&self.compaction).sweeps
+    }
+
     pub(super) fn swept_offset(&self) -> i64 {
         lock(&self.compaction).swept_offset
     }

@@ -45,6 +45,8 @@ pub(super) struct ReadEnds(VecDeque<ReadEnd>);
 struct ReadEnd {
     position: Position,
     open: Option<(OpenRead, SemaphorePermit<'static>)>,
+    /// The compaction sweeps before the read. A later one may have removed what it has read ahead.
+    sweeps: u64,
     /// Somebody went on here. Others may still come to it.
     was_taken: bool,
     /// Nobody went on here since [`ReadEnds::forget_idle`].
@@ -65,20 +67,20 @@ pub(super) const SHORT_ENTRIES: u64 = 16;
 
 impl ReadEnds {
     /// Where a read ended whose next offset is this one. What was read ahead is for one reader.
-    pub(super) fn take(&mut self, offset: i64) -> Option<(Position, Option<OpenRead>)> {
+    pub(super) fn take(&mut self, offset: i64, sweeps: u64) -> Option<(Position, Option<OpenRead>)> {
         let end = self.0.iter_mut().rfind(|end| end.position.offset == offset)?;
         end.was_taken = true;
-        Some((end.position, end.open.take().map(|(open, _)| open)))
+        Some((end.position, end.open.take().filter(|_| end.sweeps == sweeps).map(|(open, _)| open)))
     }
 
-    pub(super) fn keep(&mut self, position: Position, open: Option<OpenRead>) {
+    pub(super) fn keep(&mut self, position: Position, open: Option<OpenRead>, sweeps: u64) {
         let open = open.and_then(|open| Some((open, OPEN_READS.try_acquire().ok()?)));
         if self.0.len() == READ_ENDS_MAX {
             // A fast reader must not take the places of slow ones.
             let oldest_taken = self.0.iter().position(|end| end.was_taken);
             self.0.remove(oldest_taken.unwrap_or(0));
         }
-        self.0.push_back(ReadEnd { position, open, was_taken: false, is_idle: false });
+        self.0.push_back(ReadEnd { position, open, sweeps, was_taken: false, is_idle: false });
     }
 
     /// Gives back the memory of reads that nobody has gone on with since the last call.

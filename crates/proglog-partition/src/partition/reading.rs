@@ -171,7 +171,9 @@ impl Partition {
         }
         // Memory may still have aborted records that compaction has taken out of the log and of the index.
         let trusts_memory = offset >= self.swept_offset();
-        let from = lock(&self.read_ends).take(offset).map(|(at, open)| (at, open.filter(|_| trusts_memory)));
+        let sweeps = self.sweeps();
+        let from =
+            lock(&self.read_ends).take(offset, sweeps).map(|(at, open)| (at, open.filter(|_| trusts_memory)));
         // Entries without records may lie before the place, and be gone.
         let from = from.filter(|(position, _)| position.index >= place.index);
         let from = from.unwrap_or((Position { index: place.index, offset: place.offset }, None));
@@ -197,7 +199,7 @@ impl Partition {
             return Box::pin(self.read_once(offsets, enough_bytes, most_bytes, BytesMut::new())).await;
         }
         let fetched = fetched?;
-        lock(&self.read_ends).keep(fetched.end, fetched.open);
+        lock(&self.read_ends).keep(fetched.end, fetched.open, sweeps);
         Ok(Some(fetched.batches))
     }
 

@@ -394,3 +394,24 @@ async fn consumer_lag_begins_at_the_next_record_that_compaction_has_left() {
     }
     partition.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn what_a_reader_has_read_ahead_is_not_counted_after_a_compaction() {
+    let partition = open(&SimDisk::new(1)).await;
+    for keys in ["ab", "cde", "ad"] {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+        for key in keys.as_bytes().chunks(1) {
+            builder
+                .push(&NewRecord { timestamp: 1, key: Some(key), value: Some(key), headers: &[] })
+                .unwrap();
+        }
+        partition.produce(BytesMut::from(builder.finish(Producer::NONE).unwrap())).await.unwrap();
+    }
+    partition.group().set_cache_bytes(0);
+    // This read ends at offset 2, and keeps the next batch, which does not fit.
+    partition.peek(0, 1 << 20, 1).await.unwrap();
+    compact(&partition, &ROOMY).unwrap();
+    let backlog = partition.backlog(2, true, tokio::time::Instant::now() + Duration::from_secs(60)).await;
+    assert_eq!((backlog.records, backlog.is_exact), (4, true));
+    partition.stop().await.unwrap();
+}
