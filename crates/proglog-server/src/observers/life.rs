@@ -366,7 +366,10 @@ impl Life {
             }
             let read = match ends {
                 Ok(ends) => self.read(&topic, partition, *ends, may_verify)?.map(|batches| (batches, ends.1)),
-                Err(reason) => Err(reason.clone()),
+                Err(reason) => {
+                    self.unreadable_since.remove(&partition);
+                    Err(reason.clone())
+                }
             };
             is_at_end &= match read {
                 Ok((batches, end)) => {
@@ -414,7 +417,10 @@ impl Life {
         let named = (self.progress.topic().to_string(), topic.id);
         let batches = match self.ask(|node| source::read(node, named, partition, offset, READ_BYTES))? {
             Ok(batches) => batches,
-            Err(reason) => return Ok(Err(reason)),
+            Err(reason) => {
+                self.unreadable_since.remove(&partition);
+                return Ok(Err(reason));
+            }
         };
         // Offsets are reused only after a restart or an election.
         let epoch = BatchHeader::decode(&batches).ok().map(|first| first.leader_epoch);
@@ -458,14 +464,17 @@ impl Life {
                 if unreadable_since.elapsed() < VERIFY_PATIENCE {
                     return Ok(Err(reason));
                 }
-                if before < end {
+                let doubtful = (partition, start, before);
+                if before < end && !self.progress.now.missed_records.contains(&doubtful) {
                     let observer = self.progress.name();
                     tracing::warn!(
                         observer,
                         partition,
                         reason,
-                        "continues unverified: replay it if the partition has lost records"
+                        "continues with a cursor that it cannot verify"
                     );
+                    self.progress.now.missed_records.push(doubtful);
+                    self.save()?;
                 }
                 return Ok(Ok(false));
             }

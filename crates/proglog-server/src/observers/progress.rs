@@ -169,7 +169,7 @@ impl Saved {
         let missed_records = self.missed_records.split_first().map(|((partition, from, until), others)| {
             let more = if others.is_empty() { String::new() } else { format!(", and in {} more ranges", others.len()) };
             format!(
-                "partition {partition} has lost records, and the observer cannot tell whether it has seen those that are now at \
+                "partition {partition} has lost records or cannot read them, and the observer cannot tell whether it has seen those that are now at \
                  offsets {from}..{until}{more}. It goes on after them: start a new backup, or replay the observer"
             )
         });
