@@ -3,8 +3,8 @@
 //! **Invariants.** A filter runs no code of its author's. On one record it takes bounded memory, and bounded time.
 
 mod compare;
+mod dialect;
 mod escapes;
-mod whitespace;
 mod words;
 
 use std::collections::HashMap;
@@ -383,7 +383,7 @@ impl VariableResolver for Clock {
 
 impl Expression {
     fn parse(text: &str) -> Result<Expression, String> {
-        let text = whitespace::standardize(text);
+        let text = dialect::standardize(text);
         let mut tree = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&text).map_err(|wrong| {
             let first = wrong.errors.first().map(|error| (error.pos.1.max(1), error.msg.as_str()));
             let (column, reason) = first.unwrap_or((1, "it is empty"));
@@ -572,6 +572,27 @@ mod tests {
     }
 
     #[test]
+    fn unary_operators_may_be_mixed() {
+        for filter in [
+            "!!-amount == -100.5",
+            "-!!amount < 0 && - ! // a + \n ! offset == -9",
+            "!--has(value.reason) && !--!has(value.status)",
+            "offset -!!-1 == 10 && offset // +\n -!!-1 == 10 && (offset) - !!1 == 8",
+            "9 in-!!-[9]",
+            "!-amount || offset == 9",
+            "1 / -!amount > 0 || '!-' == '!' + \"-\"",
+        ] {
+            assert_eq!(apply(filter, ORDER), Ok(true), "{filter}");
+        }
+        for filter in ["!-amount", "-!true == 1", "1 - -!-offset == 10"] {
+            assert!(filter.parse::<Filter>().is_ok() && apply(filter, ORDER).is_err(), "{filter}");
+        }
+        for filter in ["offset !!- 1 == 8", "offset !--= 1", "size(!--!)", "!-"] {
+            assert!(filter.parse::<Filter>().is_err(), "{filter}");
+        }
+    }
+
+    #[test]
     fn only_what_can_be_a_key_is_looked_up_in_a_map() {
         let row = r#"{"coupon": null, "tags": [], "n": 1, "price": 1.5, "paid": true, "sku": "a"}"#;
         for field in ["coupon", "tags"] {
@@ -719,6 +740,7 @@ mod tests {
             r#"value.contains("A-1") && !key.matches("^1")"#,
             "items.exists(item, item.count > 1) && items.all(item, item.sku in ['A-1'])",
             "offset + 1 == 10",
+            "offset -!!-1 == 10 || !-key",
             "key != 'a\nb' && key != r\"\n\" // it's",
         ];
         for seed in seeds {
