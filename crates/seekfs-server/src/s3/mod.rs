@@ -9,6 +9,7 @@ mod gate;
 mod list;
 mod pass;
 mod read;
+mod signed_headers;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -90,7 +91,7 @@ pub fn router(buckets: Buckets, gate: Arc<dyn Gate>) -> Router {
 
 async fn answer(State((door, service)): State<(Door, S3Service)>, mut request: Request) -> Response {
     // First, so that all checks see the list that the signature is verified with.
-    normalize_signed_headers(&mut request);
+    signed_headers::normalize(&mut request, door.gate.as_ref());
     let refused = match *request.method() {
         Method::GET | Method::HEAD => {
             *request.body_mut() = Body::empty();
@@ -123,27 +124,6 @@ fn join_lists(headers: &mut HeaderMap) {
         {
             headers.insert(name, joined);
         }
-    }
-}
-
-/// Released versions verify a signature over the headers that `SignedHeaders` names and the request has, in sorted order, while `s3s`
-/// takes the list as it is. The signature covers the normalized list, so this admits nothing that its sender could not send itself.
-fn normalize_signed_headers(request: &mut Request) {
-    let shown = request.headers().get_all(header::AUTHORIZATION);
-    let normalized = shown.iter().next().filter(|_| shown.iter().count() == 1).and_then(|shown| {
-        let (before, rest) = str::from_utf8(shown.as_bytes()).ok()?.rsplit_once("SignedHeaders=")?;
-        let (names, after) = rest.split_once(',')?;
-        // HTTP/2 has the host in its URI.
-        let is_present = |name: &&str| {
-            request.headers().contains_key(*name) && !name.bytes().any(|byte| byte.is_ascii_uppercase())
-                || *name == "host" && request.uri().authority().is_some()
-        };
-        let mut present: Vec<&str> = names.split(';').filter(is_present).collect();
-        present.sort_unstable();
-        format!("{before}SignedHeaders={},{after}", present.join(";")).try_into().ok()
-    });
-    if let Some(normalized) = normalized {
-        request.headers_mut().insert(header::AUTHORIZATION, normalized);
     }
 }
 

@@ -209,6 +209,54 @@ fn signed_headers_may_be_unsorted_or_absent_but_none_can_be_added() {
     assert_eq!(answer.all("Message"), ["x-amz-storage-class is not signed"]);
 }
 
+/// A path with a query that lists these headers, and a signature that covers only the host.
+fn presign(method: &str, path: &str, list: &str, secret: &str, age_seconds: i64) -> String {
+    let signed_at = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(age_seconds);
+    let time = signed_at.strftime("%Y%m%dT%H%M%SZ").to_string();
+    let credential = format!("any/{}/us-east-1/s3/aws4_request", &time[..8]);
+    let query = [
+        ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
+        ("X-Amz-Credential", &credential),
+        ("X-Amz-Date", &time),
+        ("X-Amz-Expires", "3600"),
+        ("X-Amz-SignedHeaders", list),
+        ("response-content-type", "a/b;c=+&d"),
+    ];
+    let query = &query[..if method == "GET" { 6 } else { 5 }];
+    let canonical =
+        s3s_sigv4::create_presigned_canonical_request(method, path, query, [("host", "127.0.0.1")]);
+    let date = s3s_sigv4::AmzDate::parse(&time).unwrap();
+    let text = s3s_sigv4::create_string_to_sign(&canonical, &date, "us-east-1", "s3");
+    let signature = s3s_sigv4::calculate_signature(&text, secret, &date, "us-east-1", "s3");
+    let query = canonical.lines().nth(2).unwrap();
+    format!("{method} {path}?{query}&X-Amz-Signature={signature}")
+}
+
+#[test]
+fn a_presigned_url_may_name_absent_headers_but_none_can_be_added() {
+    let (place, _store) = Place::on_s3();
+    place.write("in/a", "a");
+    place.write("in/b", "b");
+    place.ok("seekfs publish in --ns data");
+    let server = place.serve("--api-tokens {'*'='secret'} --api-objects raw --api-objects-write true");
+    let link = presign("GET", "/data/a", "host;range", "secret", 0);
+    assert_eq!(server.ask(&link, &[], b"").body, b"a");
+    for (refused, headers) in [
+        (link.clone(), &["range: bytes=0-0"][..]),
+        (link.replace("/data/a", "/data/b"), &[]),
+        (link.replace("Expires=3600", "Expires=7200"), &[]),
+        (link.replace("%3Brange", "%3Bother"), &[]),
+        (presign("GET", "/data/a", "host;range", "guess", 0), &[]),
+        (presign("GET", "/data/a", "host;range", "secret", 7200), &[]),
+    ] {
+        assert_eq!(server.ask(&refused, headers, b"").status, 403, "{refused}");
+    }
+    let link = presign("PUT", "/raw/a", "host;X-Amz-Storage-Class", "secret", 0);
+    let answer = server.ask(&link, &["x-amz-storage-class: GLACIER"], b"");
+    assert_eq!(answer.all("Message"), ["x-amz-storage-class is not signed"]);
+    assert_eq!(server.ask(&link, &[], b"new").status, 200);
+}
+
 #[test]
 fn a_stranger_is_not_waited_for() {
     let (place, _store) = Place::on_s3();
