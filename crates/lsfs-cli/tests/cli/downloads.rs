@@ -139,6 +139,13 @@ fn a_download_ends_when_its_caller_loses_the_right() {
     admin.command("produce -q s").input(&Random::from(1).bytes(32 << 10)).expect(0);
     let begin = || Download::begin(&address, "POST /readv?ns=topics", &login, &items(path, 4 << 10));
     wait_until("the upload", || begin().is_ok());
+    // An admin may be reading the files of a deleted topic with this name.
+    admin.run("acl add shop * admin");
+    let download = begin();
+    admin.run("acl remove shop * admin");
+    assert!(!download.completes());
+    assert!(begin().completes());
+
     let download = begin();
     admin.run("acl add shop s consume --deny");
     assert!(!download.completes());

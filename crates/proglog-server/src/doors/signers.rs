@@ -154,6 +154,7 @@ impl Signers {
             node: Arc::clone(&self.0),
             origins: Arc::clone(&self.1),
             caller: self.caller(request, signer),
+            is_unfiltered: AtomicBool::new(false),
         }
     }
 
@@ -177,6 +178,8 @@ pub struct FileRights {
     node: Arc<Node>,
     origins: Arc<Origins>,
     caller: Result<Arc<Caller>, Denied>,
+    /// As an admin, it was let at a file that may be of a deleted topic.
+    is_unfiltered: AtomicBool,
 }
 
 impl FileRights {
@@ -205,12 +208,13 @@ impl FileRights {
     /// Decides whether a download may continue. As in Amazon S3, it outlasts the expiry of its credentials: a JWT may last only minutes.
     ///
     /// # Errors
-    /// If the credentials were revoked, or the ACLs have taken away the namespace or the file.
+    /// If the credentials were revoked, or the ACLs have taken away the namespace, the file, or the admin's right by which it began.
     #[doc(hidden)]
     pub fn readmit(&self, namespace: &str, path: &str) -> Result<(), Denied> {
         let caller = self.caller.as_ref().map_err(Denied::clone)?;
         std::iter::once((Action::Consume, Resource(ResourceKind::Namespace, namespace)))
             .chain(self.needed(namespace, path))
+            .chain(self.is_unfiltered.load(Ordering::Relaxed).then_some((Action::Admin, Resource::CLUSTER)))
             .try_for_each(|(action, resource)| self.node.authorizer().reauthorize(caller, action, resource))
     }
 
@@ -225,8 +229,12 @@ impl FileRights {
     pub fn may_hide(&self, namespace: &str, path: &str) -> bool {
         let is_admin =
             |caller: &Arc<Caller>| self.node.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
-        self.needed(namespace, path).and(topic_of(path)).is_some()
-            && !self.caller.as_ref().is_ok_and(is_admin)
+        let is_of_topic = self.needed(namespace, path).and(topic_of(path)).is_some();
+        if is_of_topic && self.caller.as_ref().is_ok_and(is_admin) {
+            self.is_unfiltered.store(true, Ordering::Relaxed);
+            return false;
+        }
+        is_of_topic
     }
 
     /// Whether a file of a version is only for admins: its topic was deleted or lost, and the rules for that name mean another one.
