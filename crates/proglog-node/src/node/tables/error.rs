@@ -62,7 +62,7 @@ pub enum TableError {
     )]
     UnknownRows { partition: u32, offsets: Range<i64> },
     #[error(
-        "partition {partition} has lost records, and the table waits for the transaction that is open from offset {offset}"
+        "partition {partition} has lost records, and the table waits until those from offset {offset} on are committed: a transaction may be open"
     )]
     OpenTransaction { partition: u32, offset: i64 },
     #[error("table.direct needs the folder {0} of the object store, which has other objects")]
