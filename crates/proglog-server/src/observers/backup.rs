@@ -247,6 +247,30 @@ impl LogObserver for Copying {
         Ok(())
     }
 
+    /// The backup has no offsets, so it looks for an equal record. Only a miss reads far back.
+    fn lacks(&self, wanted: &Candidate<'_>, progress: &Progress) -> Result<bool, ObserverError> {
+        let (mut stored, mut has_partition, mut decompressed) =
+            (self.stream.iter_reverse(..), false, Vec::new());
+        while let Some(stored) = stored.next_record()? {
+            progress.step()?;
+            if stored.type_code != BATCH || !stored.payload.starts_with(&wanted.partition.to_le_bytes()) {
+                continue;
+            }
+            let (partition, batch) = decode_batch(&stored.payload)?;
+            has_partition = true;
+            for record in batch.records(RECORD_BYTES_MAX, &mut decompressed)? {
+                let Candidate { timestamp, key, value, headers, .. } =
+                    source::candidate(partition, batch.header(), record?);
+                if (timestamp, key, value) == (wanted.timestamp, wanted.key, wanted.value)
+                    && headers == wanted.headers
+                {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(has_partition)
+    }
+
     fn needs_tombstones(&self) -> bool {
         true
     }

@@ -11,7 +11,7 @@ use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_rest
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::{BatchHeader, BatchHistory, Batches};
 
-use super::divergence::{Position, Verdict, history_batches};
+use super::divergence::history_batches;
 use super::freshness::Freshness;
 use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
 use super::source::{self, READ_BYTES};
@@ -23,9 +23,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The cursor is saved this often, and so much later for each [`STATE_BYTES_A_SECOND`] of state and cursor.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 const STATE_BYTES_A_SECOND: usize = 256 << 10;
-/// A partition waits this long for the batch that shows whether it continues the cursor. Damage, or a store that is down, must
-/// not hold up the later records for ever.
-const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Code that is shown the records of a topic, those of each partition in their order.
 ///
@@ -77,6 +74,12 @@ pub trait LogObserver {
         None
     }
 
+    /// Whether it keeps a copy of the record's partition, and that lacks the record.
+    #[doc(hidden)]
+    fn lacks(&self, _record: &Candidate<'_>, _progress: &Progress) -> Result<bool, ObserverError> {
+        Ok(false)
+    }
+
     /// Whether it keeps a copy in which a missed tombstone leaves a deleted key. If it lags that far on a compacted topic, it goes on,
     /// but counts as failing until it is replayed or begins anew.
     fn needs_tombstones(&self) -> bool {
@@ -102,9 +105,9 @@ pub trait LogObserver {
 /// Makes an observer from a state.
 pub(super) type Make = dyn Fn(&[u8]) -> Result<Box<dyn LogObserver>, ObserverError> + Send + Sync;
 
-struct Life {
-    observer: Box<dyn LogObserver>,
-    progress: Progress,
+pub(super) struct Life {
+    pub(super) observer: Box<dyn LogObserver>,
+    pub(super) progress: Progress,
     save_at: Instant,
     /// Records that it was shown.
     shown: u64,
@@ -117,11 +120,11 @@ struct Life {
     restores: Option<Vec<String>>,
     milestone: Milestone,
     /// The partitions that were found to continue its cursor.
-    verified: BTreeSet<usize>,
+    pub(super) verified: BTreeSet<usize>,
     /// When it may next verify those in which it has nothing to read. That asks their leaders, and must not slow the others.
     verify_at: Instant,
     /// Since when the batches that would verify a partition cannot be read.
-    unreadable_since: BTreeMap<usize, Instant>,
+    pub(super) unreadable_since: BTreeMap<usize, Instant>,
 }
 
 /// Runs an observer until it is asked to stop.
@@ -135,7 +138,7 @@ pub(super) fn live(
     let observer = make(&state)?;
     match observer.cursor() {
         Some(own) if !own.has_begun() => now.cursor = Cursor { replays: now.cursor.replays, ..own },
-        Some(own) if own.replays >= now.cursor.replays => now.cursor = own,
+        Some(own) if own.replays >= now.cursor.replays => now.adopt(own),
         _ => {}
     }
     if observer.needs_tombstones() {
@@ -208,7 +211,7 @@ impl Life {
         if has_started { self.save() } else { Ok(()) }
     }
 
-    fn save(&mut self) -> Result<(), ObserverError> {
+    pub(super) fn save(&mut self) -> Result<(), ObserverError> {
         self.observer.flush(&mut self.progress)?;
         let state = self.observer.state();
         let (report, series) = (self.observer.report(), self.observer.series());
@@ -221,7 +224,10 @@ impl Life {
     }
 
     /// Lets the node do something, however long that takes: it is not the observer's fault.
-    fn ask<T: Send + 'static, F>(&self, question: impl FnOnce(Arc<Node>) -> F) -> Result<T, ObserverError>
+    pub(super) fn ask<T: Send + 'static, F>(
+        &self,
+        question: impl FnOnce(Arc<Node>) -> F,
+    ) -> Result<T, ObserverError>
     where
         F: Future<Output = T> + Send + 'static,
     {
@@ -289,6 +295,7 @@ impl Life {
                 }
                 (cursor.offsets, cursor.histories) = (offsets, Vec::new());
                 self.verified.clear();
+                self.progress.now.unverified.clear();
                 self.progress.restored_ends.clear();
                 self.milestone = Milestone::default();
                 self.progress.now.caught_up_ms = self.observer.needs_tombstones().then(|| post.node.now_ms());
@@ -432,78 +439,6 @@ impl Life {
         Ok(is_rewound.map(|is_rewound| if is_rewound { Bytes::new() } else { batches }))
     }
 
-    /// Rewinds the cursor if the partition has lost records before it. Returns whether it has.
-    fn rewind_if_diverged(
-        &mut self,
-        topic: &Topic,
-        partition: usize,
-        (start, end): (i64, i64),
-    ) -> Result<Result<bool, String>, ObserverError> {
-        let before = self.progress.cursor().offsets[partition];
-        let position = Position {
-            topic_name: self.progress.topic().to_string(),
-            topic: topic.clone(),
-            partition,
-            next_offset: before,
-            history: self.progress.cursor().histories.get(partition).cloned().unwrap_or_default(),
-        };
-        self.verified.remove(&partition);
-        let unreadable_since = self.unreadable_since.remove(&partition).unwrap_or_else(Instant::now);
-        let doubtful = match self.ask(|node| position.verify(node, start..end))? {
-            Ok(Verdict::Diverged(doubtful)) => doubtful,
-            Ok(Verdict::Continues(history)) => {
-                if history.next_offset().is_some() {
-                    *self.progress.now.cursor.history(partition) = history;
-                }
-                self.verified.insert(partition);
-                return Ok(Ok(false));
-            }
-            Ok(Verdict::Open) => return Ok(Ok(false)),
-            Ok(Verdict::Unreadable(reason)) => {
-                self.unreadable_since.insert(partition, unreadable_since);
-                if unreadable_since.elapsed() < VERIFY_PATIENCE {
-                    return Ok(Err(reason));
-                }
-                let doubtful = (partition, start, before);
-                if before < end && !self.progress.now.missed_records.contains(&doubtful) {
-                    let observer = self.progress.name();
-                    tracing::warn!(
-                        observer,
-                        partition,
-                        reason,
-                        "continues with a cursor that it cannot verify"
-                    );
-                    self.progress.now.missed_records.push(doubtful);
-                    self.save()?;
-                }
-                return Ok(Ok(false));
-            }
-            Err(reason) => return Ok(Err(reason)),
-        };
-        let (observer, after) = (self.progress.name(), doubtful.end);
-        tracing::warn!(
-            observer,
-            partition,
-            before,
-            after,
-            ?doubtful,
-            "rewound a cursor, since the partition has lost records"
-        );
-        if !doubtful.is_empty() {
-            // First, since an observer that keeps its own cursor would forget the doubt in a crash.
-            self.progress.now.missed_records.push((partition, doubtful.start, after));
-            self.save()?;
-        }
-        self.progress.now.reused.push((partition, doubtful.start, before));
-        let cursor = &mut self.progress.now.cursor;
-        cursor.offsets[partition] = after;
-        cursor.history(partition).truncate(doubtful.start);
-        self.progress.rewound = Some(partition);
-        self.save()?;
-        self.progress.rewound = None;
-        Ok(Ok(true))
-    }
-
     /// Passes over records that were deleted, or are too many. Returns the next offset.
     fn skip(&mut self, partition: usize, start: i64, end: i64) -> i64 {
         let Progress { post, now, .. } = &mut self.progress;
@@ -539,24 +474,15 @@ impl Life {
             self.progress.now.cursor.history(partition).note(header, most);
             for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
                 let record = record?;
-                let (offset, timestamp) = (header.offset_of(&record), header.timestamp_of(&record));
+                let offset = header.offset_of(&record);
                 if offset < next {
                     continue;
                 }
                 if self.progress.is_stopping() {
                     return Ok(next);
                 }
-                let headers = record.headers.map(|header| (header.key, header.value)).collect();
-                let (key, value) = (record.key, record.value);
                 self.pass_gap(offset - next, is_at_risk);
-                self.show_one(&Candidate {
-                    partition: partition as i32,
-                    offset,
-                    timestamp,
-                    key,
-                    value,
-                    headers,
-                })?;
+                self.show_one(&source::candidate(partition, header, record))?;
                 next = offset + 1;
             }
             // Markers and aborted records are nothing that it has missed.

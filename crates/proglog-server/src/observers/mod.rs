@@ -21,6 +21,7 @@ mod progress;
 mod publisher;
 mod source;
 mod tombstones;
+mod verification;
 mod windows;
 
 pub use alerts::{Alerts, Rule};

@@ -1,6 +1,6 @@
 //! Where an observer is, and the file that keeps this.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -161,9 +161,23 @@ pub(super) struct Saved {
     /// In the same form, the offsets of lost records that it has seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) reused: Vec<(usize, i64, i64)>,
+    /// By partition, the saved offset that the observer's own cursor has replaced, until the records between them are verified.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) unverified: BTreeMap<usize, i64>,
 }
 
 impl Saved {
+    /// Takes the cursor that the observer has kept. It is ahead after a crash, but also after a rollback of the data directory.
+    pub(super) fn adopt(&mut self, own: Cursor) {
+        for (partition, next) in own.offsets.iter().enumerate() {
+            let saved = self.cursor.offsets.get(partition).copied().unwrap_or(0);
+            if saved < *next {
+                self.unverified.entry(partition).or_insert(saved);
+            }
+        }
+        self.cursor = own;
+    }
+
     /// Why it counts as failing although it goes on.
     fn alarm(&self) -> Option<String> {
         let missed_records = self.missed_records.split_first().map(|((partition, from, until), others)| {

@@ -7,6 +7,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use proglog_kafka::client::Start;
 use proglog_node::meta::Topic;
 use proglog_node::node::{ENDS_AT_ONCE, Glance, Node, PartitionFault, Reader};
+use proglog_wire::batch::{BatchHeader, Record};
+
+use crate::filter::Candidate;
 
 /// So much of one partition is read before the next one has its turn.
 pub(super) const READ_BYTES: usize = 1 << 20;
@@ -81,4 +84,16 @@ pub(super) async fn read(
         return Err("the replica on this node is still recovering".to_string());
     }
     reader.peek(offset, bytes).await.map_err(|error| error.to_string())?
+}
+
+/// A record of a batch, as observers see it.
+pub(super) fn candidate<'a>(partition: usize, batch: &BatchHeader, record: Record<'a>) -> Candidate<'a> {
+    Candidate {
+        partition: partition as i32,
+        offset: batch.offset_of(&record),
+        timestamp: batch.timestamp_of(&record),
+        key: record.key,
+        value: record.value,
+        headers: record.headers.map(|header| (header.key, header.value)).collect(),
+    }
 }

@@ -744,6 +744,72 @@ async fn a_backup_that_cannot_tell_which_records_are_new_goes_on_with_an_alarm()
     }
 }
 
+/// Leaves a backup with a cursor as 189bf7f writes it.
+fn remove_histories(backup: &Path) {
+    let stream = lsfs::RecordStream::open(backup, lsfs::StreamOptions::default()).unwrap();
+    let last = stream.read(stream.next_index() - 1).unwrap();
+    let mut end: Value = serde_json::from_slice(&last.payload).unwrap();
+    end["cursor"].as_object_mut().unwrap().remove("histories").unwrap();
+    end.as_object_mut().unwrap().remove("histories_at");
+    stream.append(last.type_code, end.to_string().as_bytes()).unwrap();
+}
+
+#[test]
+fn a_backup_tells_a_rollback_from_a_crash_when_no_batch_does() {
+    let config = "observers.safe = { kind = 'backup', topic = 'state', dir = '../backup' }";
+    let compact =
+        "topic alter state -c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
+    for (is_rolled_back, is_compacted) in [(true, true), (true, false), (false, true), (false, false)] {
+        let root = tempfile::tempdir().unwrap();
+        let [dir, old] = ["now", "old"].map(|name| root.path().join(name));
+        fs::create_dir(&dir).unwrap();
+        let serve_with = |config: &str| {
+            fs::write(dir.join("config.toml"), config).unwrap();
+            serve(&dir)
+        };
+        let produce = |serving: &Serving, records: &[&str]| {
+            records.iter().for_each(|record| drop(serving.call("produce state -K :", record)));
+        };
+        let back_up = |records: &[&str], next: i64| {
+            let serving = serve_with(config);
+            produce(&serving, records);
+            wait("the backup", || describe(&serving, "safe").offsets == [next]);
+            let safe = describe(&serving, "safe");
+            serving.stop();
+            safe
+        };
+        back_up(&["a:1"], 1);
+        snapshot(&dir.join("data"), &old);
+        back_up(&["c:1", "b:1", "c:2"], 4);
+        if !is_compacted {
+            remove_histories(&root.path().join("backup"));
+        }
+
+        // A crash loses only the latest saves of the observer.
+        let lost = if is_rolled_back { "" } else { "observers" };
+        fs::remove_dir_all(dir.join("data").join(lost)).unwrap();
+        super::golden::copy(&old.join(lost), &dir.join("data").join(lost));
+        let serving = serve_with("");
+        if is_rolled_back {
+            produce(&serving, &["c:3", "b:2", "c:4"]);
+        }
+        if is_compacted {
+            serving.call(compact, "");
+        }
+        produce(&serving, &["c:5", "d:1"]);
+        let offsets = || serving.call("consume state --format {offset},", "").replace('\n', "");
+        wait("the compaction", || !is_compacted || offsets() == "0,2,4,5,");
+        serving.stop();
+
+        // The alarm outlasts a restart.
+        for _ in 0..2 {
+            let safe = back_up(&[], 6);
+            assert_eq!(safe.state == ObserverState::Failing, is_rolled_back, "{is_compacted} {safe:?}");
+            assert_eq!(safe.reason.is_some_and(|reason| reason.contains("at offsets 1..4")), is_rolled_back);
+        }
+    }
+}
+
 /// Adds an observer that appends an alert for each record to the file `alerts`.
 fn add_pager(publisher: &LogEventPublisher, dir: &Path) {
     let command = json!(["sh", "-c", "cat >> \"$0\"", dir.join("alerts")]);
