@@ -55,8 +55,10 @@ fn unmix(before: &str, run: &str) -> String {
     }
     let unary = match left.as_str() {
         "" => "--",
-        one @ ("!" | "-") => one,
-        // No type has both operators, so this fails for any operand, as a product with an invalid factor does.
+        "!" => "!",
+        // A single one would become part of a number.
+        "-" => "---",
+        // No type has both operators, so these fail for any operand. So does its product with `!-0`.
         _ => "!-0*",
     };
     format!("{binary}{unary} ")
