@@ -1,6 +1,6 @@
 //! Released versions verify a signature over those of its listed headers that the request has, while `s3s` takes the list as it is.
 //!
-//! The signature covers the normalized list, so this admits nothing that its sender could not send itself.
+//! A signature covers the headers that are present, so normalizing the list admits nothing that its sender could not send itself.
 
 use axum::extract::{Query, Request};
 use axum::http::{HeaderValue, Uri, header};
@@ -69,11 +69,21 @@ fn normalized_presigned_url(request: &Request, gate: &dyn Gate) -> Option<Uri> {
         calculate_signature(&text, &secret, date, region, service)
     };
     let (method, path) = (request.method().as_str(), percent_decode_str(uri.path()).decode_utf8().ok()?);
-    let spellings = [
-        create_presigned_canonical_request(method, &path, &query, &headers),
-        create_presigned_canonical_request_with_raw_uri_path(method, uri.path(), &query, &headers),
-    ];
-    spellings.iter().find(|it| sign(it).as_bytes().ct_eq(url.signature.as_bytes()).into())?;
+    let is_correct =
+        |canonical: String| bool::from(sign(&canonical).as_bytes().ct_eq(url.signature.as_bytes()));
+    // As in `s3s`, a path with reserved characters may be signed as it is sent.
+    let is_raw = uri.path().bytes().any(|byte| !byte.is_ascii_alphanumeric() && !b"-_.~/%".contains(&byte));
+    let is_signed = is_correct(create_presigned_canonical_request(method, &path, &query, &headers))
+        || is_raw
+            && is_correct(create_presigned_canonical_request_with_raw_uri_path(
+                method,
+                uri.path(),
+                &query,
+                &headers,
+            ));
+    if !is_signed {
+        return None;
+    }
 
     let mut query = query.clone();
     query.retain(|(name, _)| name != "X-Amz-SignedHeaders" && name != "X-Amz-Signature");
