@@ -178,7 +178,7 @@ pub struct FileRights {
     node: Arc<Node>,
     origins: Arc<Origins>,
     caller: Result<Arc<Caller>, Denied>,
-    /// As an admin, it was let at a file that may be of a deleted topic.
+    /// The check for deleted topics was skipped, because the caller was an admin.
     is_unfiltered: AtomicBool,
 }
 
@@ -224,7 +224,8 @@ impl FileRights {
         self.caller.as_ref().is_ok_and(|caller| self.node.authorizer().permits(caller, action, resource))
     }
 
-    /// Whether [`FileRights::hides`] can hold for a path in any version.
+    /// Whether [`FileRights::hides`] can hold for a path in any version. If it cannot because the caller is an admin, a download
+    /// needs that right to its end.
     #[doc(hidden)]
     pub fn may_hide(&self, namespace: &str, path: &str) -> bool {
         let is_admin =
