@@ -2,7 +2,7 @@
 //!
 //! **Invariant.** Batches count only if a cursor follows them. So the backup has each record once, wherever it was interrupted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use lsfs::{Env, Reader, RecordStream, ReverseCursor, StreamOptions};
@@ -13,7 +13,7 @@ use proglog_wire::batch::{
 use serde::{Deserialize, Serialize};
 
 use super::life::LogObserver;
-use super::progress::{Cursor, ObserverError, Progress};
+use super::progress::{Cursor, ObserverError, Progress, Saved};
 use super::source;
 use crate::filter::Candidate;
 
@@ -48,6 +48,30 @@ struct End {
     /// outweigh a trickle of records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     histories_at: Option<u64>,
+    #[serde(flatten)]
+    missed: Missed,
+}
+
+/// Why a backup counts as failing. It keeps this itself, since neither a replay nor another name brings the records.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Missed {
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    missed_records: Vec<(usize, i64, i64)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    missed_tombstones: bool,
+}
+
+impl Missed {
+    /// Gives both what either knows. Returns whether that has changed this one.
+    fn merge(&mut self, saved: &mut Saved) -> bool {
+        let before = self.clone();
+        let new = saved.missed_records.iter().filter(|range| !before.missed_records.contains(range));
+        self.missed_records.extend(new);
+        self.missed_tombstones |= saved.missed_tombstones;
+        (saved.missed_records, saved.missed_tombstones) =
+            (self.missed_records.clone(), self.missed_tombstones);
+        *self != before
+    }
 }
 
 /// Takes the newest batch out of each history.
@@ -112,7 +136,7 @@ impl Backup {
             )
             .into());
         }
-        let (End { cursor: mut kept, records, settings, histories_at }, index) =
+        let (End { cursor: mut kept, records, settings, histories_at, missed }, index) =
             last_cursor(stream.iter_reverse(..))?;
         if let Some(index) = histories_at {
             complete_histories(&stream, index, &mut kept.histories);
@@ -128,6 +152,7 @@ impl Backup {
             older: None,
             records,
             settings,
+            missed,
             batch,
             partition: 0,
         })
@@ -143,6 +168,7 @@ struct Copying {
     older: Option<(u64, Vec<BatchHistory>)>,
     records: u64,
     settings: BTreeMap<String, String>,
+    missed: Missed,
     /// Records of one partition that are not in the stream yet.
     batch: BatchBuilder,
     partition: i32,
@@ -158,8 +184,8 @@ impl Copying {
     }
 
     fn write_cursor(&mut self, cursor: Cursor) -> Result<(), ObserverError> {
-        let (records, settings) = (self.records, self.settings.clone());
-        let mut end = End { cursor: cursor.clone(), records, settings, histories_at: None };
+        let (records, settings, missed) = (self.records, self.settings.clone(), self.missed.clone());
+        let mut end = End { cursor: cursor.clone(), records, settings, histories_at: None, missed };
         let mut older = cursor.histories.clone();
         let newest = split_off_newest(&mut older);
         if let Some((index, _)) = self.older.as_ref().filter(|(_, written)| *written == older) {
@@ -235,7 +261,9 @@ impl LogObserver for Copying {
                 *cursor.history(partition) = self.kept.histories.get(partition).cloned().unwrap_or_default();
             }
         }
-        if cursor != self.kept {
+        // Before it has a topic, an alarm is that of an earlier backup.
+        let has_missed = cursor.topic_id.is_some() && self.missed.merge(&mut progress.now);
+        if has_missed || cursor != self.kept {
             self.write_batch()?;
             let topic = source::find(&progress.post.node, progress.topic()).ok().flatten();
             if let Some(topic) = topic {
@@ -247,28 +275,28 @@ impl LogObserver for Copying {
         Ok(())
     }
 
-    /// The backup has no offsets, so it looks for an equal record. Only a miss reads far back.
-    fn lacks(&self, wanted: &Candidate<'_>, progress: &Progress) -> Result<bool, ObserverError> {
-        let (mut stored, mut has_partition, mut decompressed) =
-            (self.stream.iter_reverse(..), false, Vec::new());
-        while let Some(stored) = stored.next_record()? {
+    fn keeps_records(&self) -> bool {
+        true
+    }
+
+    /// The backup has no offsets, so it looks for equal records, the newest first.
+    fn lacks(&self, partition: usize, digests: &[u64], progress: &Progress) -> Result<bool, ObserverError> {
+        let mut missing: HashSet<u64> = digests.iter().copied().collect();
+        let (mut stored, mut count, mut decompressed) = (self.stream.iter_reverse(..), 0, Vec::new());
+        while !missing.is_empty()
+            && let Some(stored) = stored.next_record()?
+        {
             progress.step()?;
-            if stored.type_code != BATCH || !stored.payload.starts_with(&wanted.partition.to_le_bytes()) {
-                continue;
-            }
-            let (partition, batch) = decode_batch(&stored.payload)?;
-            has_partition = true;
-            for record in batch.records(RECORD_BYTES_MAX, &mut decompressed)? {
-                let Candidate { timestamp, key, value, headers, .. } =
-                    source::candidate(partition, batch.header(), record?);
-                if (timestamp, key, value) == (wanted.timestamp, wanted.key, wanted.value)
-                    && headers == wanted.headers
-                {
-                    return Ok(false);
+            if stored.type_code == BATCH && stored.payload.starts_with(&(partition as u32).to_le_bytes()) {
+                let (_, batch) = decode_batch(&stored.payload)?;
+                for record in batch.records(RECORD_BYTES_MAX, &mut decompressed)? {
+                    missing.remove(&source::digest(&source::candidate(partition, batch.header(), record?)));
+                    count += 1;
                 }
             }
         }
-        Ok(has_partition)
+        // A late start or a purge explains the lack of older ones.
+        Ok(digests.iter().rev().take(count).any(|digest| missing.contains(digest)))
     }
 
     fn needs_tombstones(&self) -> bool {

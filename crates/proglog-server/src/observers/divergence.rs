@@ -22,15 +22,11 @@ pub(super) struct Position {
     pub(super) partition: usize,
     pub(super) next_offset: i64,
     pub(super) history: BatchHistory,
-    /// The data directory has no trace of the position, so it may have been rolled back.
-    pub(super) needs_proof: bool,
 }
 
 pub(super) enum Verdict {
     /// The partition continues the position, whose history this now is.
     Continues(BatchHistory),
-    /// The same as far as batches tell, but that is not the proof that the position needs.
-    Unproven(BatchHistory),
     /// Nothing shows a loss so far.
     Open,
     /// A batch that the observer has read cannot be read now, for this reason.
@@ -53,9 +49,6 @@ impl Position {
                 let (mut history, most) =
                     (self.history.clone(), history_batches(self.topic.partitions as usize));
                 let noted = history.note_before((self.next_offset, most), &offsets, header_at).await;
-                if self.needs_proof && self.history.has_newest(&offsets, header_at).await != Ok(true) {
-                    return Ok(Verdict::Unproven(history));
-                }
                 return Ok(noted.map_or(Verdict::Open, |()| Verdict::Continues(history)));
             }
         }

@@ -74,9 +74,20 @@ pub trait LogObserver {
         None
     }
 
-    /// Whether it keeps a copy of the record's partition, and that lacks the record.
+    /// Whether it can answer [`LogObserver::lacks`].
     #[doc(hidden)]
-    fn lacks(&self, _record: &Candidate<'_>, _progress: &Progress) -> Result<bool, ObserverError> {
+    fn keeps_records(&self) -> bool {
+        false
+    }
+
+    /// Whether it lacks one of these records, which come before its cursor.
+    #[doc(hidden)]
+    fn lacks(
+        &self,
+        _partition: usize,
+        _digests: &[u64],
+        _progress: &Progress,
+    ) -> Result<bool, ObserverError> {
         Ok(false)
     }
 
@@ -138,7 +149,13 @@ pub(super) fn live(
     let observer = make(&state)?;
     match observer.cursor() {
         Some(own) if !own.has_begun() => now.cursor = Cursor { replays: now.cursor.replays, ..own },
-        Some(own) if own.replays >= now.cursor.replays => now.adopt(own),
+        Some(own) if own.replays >= now.cursor.replays => {
+            // With a limit on its lag, it lacks what it has skipped.
+            if observer.keeps_records() && post.options.max_lag.is_none() {
+                now.note_unverified(&own);
+            }
+            now.cursor = own;
+        }
         _ => {}
     }
     if observer.needs_tombstones() {
@@ -309,6 +326,8 @@ impl Life {
         for (history, next) in cursor.histories.iter_mut().zip(&cursor.offsets) {
             history.truncate(*next);
         }
+        let now = &mut self.progress.now;
+        now.unverified.retain(|at, _| cursor.offsets.get(*at) == now.cursor.offsets.get(*at));
         if let Err(reason) = self.load_restored_ends(&topic) {
             return Ok(Err(reason));
         }

@@ -16,6 +16,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An observer has this long to finish its record and save its cursor.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
+/// The offsets before its cursor that are verified for an observer that the data directory does not know, as after a change of name.
+const SAMPLE_OFFSETS: i64 = 4096;
 /// What the operator is told of an observer that may have missed tombstones.
 pub(super) const MISSED_TOMBSTONES: &str = "it has lagged so far that tombstones may have been removed before it read them. It goes on, \
     but its copy may keep deleted keys: start a new backup, or empty the target and replay the observer";
@@ -161,21 +163,20 @@ pub(super) struct Saved {
     /// In the same form, the offsets of lost records that it has seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) reused: Vec<(usize, i64, i64)>,
-    /// By partition, the saved offset that the observer's own cursor has replaced, until the records between them are verified.
+    /// By partition, the offsets by which the observer's own cursor was ahead of this one, until their records are compared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) unverified: BTreeMap<usize, i64>,
+    pub(super) unverified: BTreeMap<usize, (i64, i64)>,
 }
 
 impl Saved {
-    /// Takes the cursor that the observer has kept. It is ahead after a crash, but also after a rollback of the data directory.
-    pub(super) fn adopt(&mut self, own: Cursor) {
-        for (partition, next) in own.offsets.iter().enumerate() {
-            let saved = self.cursor.offsets.get(partition).copied().unwrap_or(0);
-            if saved < *next {
-                self.unverified.entry(partition).or_insert(saved);
+    /// Notes where the observer's own cursor is ahead. So it is after a crash, but also after a rollback of the data directory.
+    pub(super) fn note_unverified(&mut self, own: &Cursor) {
+        for (partition, &next) in own.offsets.iter().enumerate() {
+            let saved = self.cursor.offsets.get(partition).copied().unwrap_or((next - SAMPLE_OFFSETS).max(0));
+            if saved < next {
+                self.unverified.entry(partition).or_insert((saved, next)).1 = next;
             }
         }
-        self.cursor = own;
     }
 
     /// Why it counts as failing although it goes on.
@@ -184,7 +185,7 @@ impl Saved {
             let more = if others.is_empty() { String::new() } else { format!(", and in {} more ranges", others.len()) };
             format!(
                 "partition {partition} has lost records or cannot read them, and the observer cannot tell whether it has seen those that are now at \
-                 offsets {from}..{until}{more}. It goes on after them: start a new backup, or replay the observer"
+                 offsets {from}..{until}{more}. It goes on after them: start a new backup, or replay any other observer"
             )
         });
         missed_records.or_else(|| self.missed_tombstones.then(|| MISSED_TOMBSTONES.to_string()))

@@ -1,5 +1,6 @@
 //! What observers ask their node. It runs on the node's threads, where its connections to other nodes live.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -96,4 +97,11 @@ pub(super) fn candidate<'a>(partition: usize, batch: &BatchHeader, record: Recor
         value: record.value,
         headers: record.headers.map(|header| (header.key, header.value)).collect(),
     }
+}
+
+/// Tells records apart, wherever they are. It is never stored.
+pub(super) fn digest(record: &Candidate<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (record.timestamp, record.key, record.value, &record.headers).hash(&mut hasher);
+    hasher.finish()
 }

@@ -1,11 +1,12 @@
 //! What an observer does about the [`Verdict`] on its cursor: it continues, rewinds, or counts as failing.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use proglog_node::meta::Topic;
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
-use proglog_wire::batch::{Batch, Batches};
+use proglog_wire::batch::Batches;
 
 use super::divergence::{Position, Verdict};
 use super::life::Life;
@@ -15,6 +16,8 @@ use super::source::{self, READ_BYTES};
 /// A partition waits this long for the batch that shows whether it continues the cursor. Damage, or a store that is down, must
 /// not hold up the later records for ever.
 const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
+/// The newest records of a partition that are compared with an observer's copy. Each takes memory.
+const COMPARED_MAX: usize = 1 << 20;
 
 impl Life {
     /// Rewinds the cursor if the partition has lost records before it. Returns whether it has.
@@ -25,28 +28,18 @@ impl Life {
         (start, end): (i64, i64),
     ) -> Result<Result<bool, String>, ObserverError> {
         let next = self.progress.cursor().offsets[partition];
-        // An observer with a limit on its lag lacks the records that it has skipped.
-        let unverified_from = self
-            .progress
-            .now
-            .unverified
-            .get(&partition)
-            .filter(|_| self.progress.post.options.max_lag.is_none());
-        let unverified = unverified_from.map_or(next, |from| start.max(*from))..next;
         let position = Position {
             topic_name: self.progress.topic().to_string(),
             topic: topic.clone(),
             partition,
             next_offset: next,
             history: self.progress.cursor().histories.get(partition).cloned().unwrap_or_default(),
-            needs_proof: !unverified.is_empty(),
         };
         self.verified.remove(&partition);
         let unreadable_since = self.unreadable_since.remove(&partition).unwrap_or_else(Instant::now);
         let readable = match self.ask(|node| position.verify(node, start..end))? {
-            Ok(Verdict::Continues(history)) => Ok(history),
-            Ok(Verdict::Unproven(history)) => {
-                self.compare_records(topic, partition, unverified)?.map(|()| history)
+            Ok(Verdict::Continues(history)) => {
+                self.compare_records(topic, partition, start..next)?.map(|()| history)
             }
             Ok(Verdict::Unreadable(reason)) => Err(reason),
             Ok(Verdict::Diverged(doubtful)) => return self.rewind(partition, doubtful).map(|()| Ok(true)),
@@ -122,39 +115,41 @@ impl Life {
         self.save()
     }
 
-    /// Has the observer count as failing if it lacks the newest record at these offsets. If any of them is reused, so is that one's.
+    /// Has the observer count as failing if it lacks an unverified record at these offsets. Its history cannot always tell: it may
+    /// have none, compaction may have removed the batches in it, or a producer may have sent the newest one again.
     fn compare_records(
         &mut self,
         topic: &Topic,
         partition: usize,
         offsets: Range<i64>,
     ) -> Result<Result<(), String>, ObserverError> {
-        // Markers, aborted records and gaps may precede the cursor, so the search goes back in growing steps.
-        let (mut end, mut step) = (offsets.end, 1i64);
-        while end > offsets.start {
-            let window = end.saturating_sub(step).max(offsets.start)..end;
-            match self.lacks_newest(topic, partition, window.clone())? {
-                Ok(None) => (end, step) = (window.start, step.saturating_mul(2)),
-                Ok(Some(false)) => break,
-                Ok(Some(true)) => {
-                    return self
-                        .note_missed_records(partition, offsets, "it lacks the newest of them")
-                        .map(Ok);
-                }
-                Err(reason) => return Ok(Err(reason)),
+        let Some(&(from, until)) = self.progress.now.unverified.get(&partition) else { return Ok(Ok(())) };
+        let offsets = from.max(offsets.start)..until.min(offsets.end);
+        let digests = match self.digests(topic, partition, offsets.clone())? {
+            Ok(digests) if !digests.is_empty() => digests,
+            other => return Ok(other.map(drop)),
+        };
+        // A miss reads the whole copy, which must not happen again for each partition.
+        let reason = if self.progress.now.missed_records.is_empty() {
+            match self.observer.lacks(partition, &digests, &self.progress) {
+                Ok(false) => return Ok(Ok(())),
+                Ok(true) => "its copy lacks some of them".to_string(),
+                Err(error) => format!("its copy cannot be read: {error}"),
             }
-        }
-        Ok(Ok(()))
+        } else {
+            "it may have missed others".to_string()
+        };
+        self.note_missed_records(partition, offsets, &reason).map(Ok)
     }
 
-    /// Whether the observer lacks the newest record at these offsets, if there is one.
-    fn lacks_newest(
+    /// Those of the newest records at these offsets, in their order.
+    fn digests(
         &self,
         topic: &Topic,
         partition: usize,
         offsets: Range<i64>,
-    ) -> Result<Result<Option<bool>, String>, ObserverError> {
-        let (mut next, mut newest, mut decompressed) = (offsets.start, None, Vec::new());
+    ) -> Result<Result<Vec<u64>, String>, ObserverError> {
+        let (mut next, mut digests, mut decompressed) = (offsets.start, VecDeque::new(), Vec::new());
         while next < offsets.end {
             let named = (self.progress.topic().to_string(), topic.id);
             let batches = match self.ask(|node| source::read(node, named, partition, next, READ_BYTES))? {
@@ -164,23 +159,17 @@ impl Life {
             };
             for batch in Batches::new(&batches, usize::MAX) {
                 let batch = batch?;
-                if batch.header().base_offset < offsets.end {
-                    for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
-                        let offset = batch.header().offset_of(&record?);
-                        if offsets.contains(&offset) {
-                            newest = Some((batches.slice_ref(batch.bytes()), offset));
-                        }
+                for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
+                    let record = source::candidate(partition, batch.header(), record?);
+                    if offsets.contains(&record.offset) {
+                        digests.push_back(source::digest(&record));
                     }
                 }
                 next = batch.header().next_offset().max(next + 1);
             }
+            digests.drain(..digests.len().saturating_sub(COMPARED_MAX));
             self.progress.step()?;
         }
-        let Some((batch, offset)) = newest else { return Ok(Ok(None)) };
-        let batch = Batch::decode(&batch, usize::MAX)?;
-        let records = batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)?.flatten();
-        let record =
-            records.map(|it| source::candidate(partition, batch.header(), it)).find(|it| it.offset == offset);
-        record.map(|record| self.observer.lacks(&record, &self.progress)).transpose().map(Ok)
+        Ok(Ok(digests.into()))
     }
 }

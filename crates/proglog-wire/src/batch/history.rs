@@ -176,16 +176,6 @@ impl BatchHistory {
         Ok(skip_gaps(later..before.end, &header_at).await? < before.end)
     }
 
-    /// Whether the partition certainly has the newest batch that was read.
-    pub async fn has_newest<E, F: Future<Output = Result<Option<BatchHeader>, E>>>(
-        &self,
-        offsets: &Range<i64>,
-        header_at: impl Fn(i64) -> F,
-    ) -> Result<bool, E> {
-        let newest = BatchHistory(Vec::from_iter(self.0.last().copied()));
-        Ok(newest.survivors(offsets, &header_at).await?.proof.is_some())
-    }
-
     /// Where a reader at `position` must continue after a loss.
     pub async fn common_end<E, F: Future<Output = Result<Option<BatchHeader>, E>>>(
         &self,

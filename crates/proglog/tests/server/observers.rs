@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use proglog::api::{ObserverInfo, ObserverState, RecoverPartition};
-use proglog::batch::{NewRecord, RecordHeader};
+use proglog::batch::{BatchBuilder, Compression, NewRecord, Producer, RecordHeader};
 use proglog::client::{Client, FetchedRecord, ProducerOptions, Start};
 use proglog::filter::Candidate;
 use proglog::meta::{CommittedOffset, MetaCommand};
@@ -744,6 +744,40 @@ async fn a_backup_that_cannot_tell_which_records_are_new_goes_on_with_an_alarm()
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_is_not_misled_by_a_batch_that_is_sent_again_nor_made_healthy_by_a_replay() {
+    let dir = tempfile::tempdir().unwrap();
+    let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
+    let back_up = async |running: Running, offset: i64| {
+        let publisher = start_backup(&running, dir.path(), Start::Beginning);
+        is(&publisher, "backup", |info| info.offsets == [offset]).await;
+        publisher.stop().await;
+        running.stop().await;
+    };
+    back_up(run(&lost, 0, 0..10).await, 10).await;
+    snapshot(&lost, &old);
+    for (dir, number) in [(&lost, 10), (&old, 20)] {
+        let running = run(dir, 0, 0..0).await;
+        for number in [98, number, 99] {
+            let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
+            builder.push(&NewRecord { timestamp: number * 10, ..NewRecord::default() }).unwrap();
+            let batch = bytes::BytesMut::from(builder.finish(Producer::NONE).unwrap());
+            running.node.append_at_leader(TOPIC, 0, batch).await.unwrap();
+        }
+        if dir == &lost { back_up(running, 13).await } else { running.stop().await }
+    }
+
+    let running = run(&old, 0, 30..31).await;
+    let publisher = start_backup(&running, dir.path(), Start::Beginning);
+    is(&publisher, "backup", |info| info.offsets == [14]).await;
+    assert!(publisher.describe("backup").await.unwrap().reason.unwrap().contains("at offsets 10..13"));
+    publisher.replay("backup", Start::Beginning).await.unwrap();
+    is(&publisher, "backup", |info| info.offsets == [14]).await;
+    assert_eq!(publisher.describe("backup").await.unwrap().state, ObserverState::Failing);
+    publisher.stop().await;
+    running.stop().await;
+}
+
 /// Leaves a backup with a cursor as 189bf7f writes it.
 fn remove_histories(backup: &Path) {
     let stream = lsfs::RecordStream::open(backup, lsfs::StreamOptions::default()).unwrap();
@@ -801,8 +835,11 @@ fn a_backup_tells_a_rollback_from_a_crash_when_no_batch_does() {
         wait("the compaction", || !is_compacted || offsets() == "0,2,4,5,");
         serving.stop();
 
-        // The alarm outlasts a restart.
-        for _ in 0..2 {
+        // The alarm outlasts a restart, and the loss of the observer's own file.
+        for round in 0..3 {
+            if round == 2 {
+                fs::remove_dir_all(dir.join("data/observers")).unwrap();
+            }
             let safe = back_up(&[], 6);
             assert_eq!(safe.state == ObserverState::Failing, is_rolled_back, "{is_compacted} {safe:?}");
             assert_eq!(safe.reason.is_some_and(|reason| reason.contains("at offsets 1..4")), is_rolled_back);
