@@ -198,9 +198,7 @@ impl Copying {
 
     /// The offsets before which it has all that it will get. A replay does not bring those records again.
     fn offsets_in(&self, cursor: &Cursor) -> &[i64] {
-        let has_same_records =
-            self.kept.cluster_id == cursor.cluster_id && self.kept.restores.is_superset(&cursor.restores);
-        if has_same_records { &self.kept.offsets } else { &[] }
+        if self.kept.has_same_records(cursor) { &self.kept.offsets } else { &[] }
     }
 
     /// A replay gives the cursor the topic of the present, whichever the backup is of.
@@ -261,9 +259,7 @@ impl LogObserver for Copying {
                 *cursor.history(partition) = self.kept.histories.get(partition).cloned().unwrap_or_default();
             }
         }
-        // Before it has a topic, an alarm is that of an earlier backup.
-        let has_missed = cursor.topic_id.is_some() && self.missed.merge(&mut progress.now);
-        if has_missed || cursor != self.kept {
+        if self.missed.merge(&mut progress.now) || cursor != self.kept {
             self.write_batch()?;
             let topic = source::find(&progress.post.node, progress.topic()).ok().flatten();
             if let Some(topic) = topic {

@@ -74,7 +74,7 @@ pub trait LogObserver {
         None
     }
 
-    /// Whether it can answer [`LogObserver::lacks`].
+    /// Whether it keeps the records with its alarms, and can answer [`LogObserver::lacks`].
     #[doc(hidden)]
     fn keeps_records(&self) -> bool {
         false
@@ -156,7 +156,16 @@ pub(super) fn live(
             }
             now.cursor = own;
         }
+        // A replay brings it nothing that it has.
+        Some(own) if observer.keeps_records() && own.has_same_records(&now.cursor) => {
+            now.cursor.offsets.iter_mut().zip(own.offsets).for_each(|(next, own)| *next = own.max(*next));
+            now.cursor.histories = own.histories;
+        }
         _ => {}
+    }
+    if observer.keeps_records() {
+        // These may be about an earlier copy. Its first flush brings its own.
+        (now.missed_records, now.missed_tombstones) = (Vec::new(), false);
     }
     if observer.needs_tombstones() {
         // Earlier releases did not save it.

@@ -16,8 +16,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An observer has this long to finish its record and save its cursor.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(3);
-/// The offsets before its cursor that are verified for an observer that the data directory does not know, as after a change of name.
-const SAMPLE_OFFSETS: i64 = 4096;
 /// What the operator is told of an observer that may have missed tombstones.
 pub(super) const MISSED_TOMBSTONES: &str = "it has lagged so far that tombstones may have been removed before it read them. It goes on, \
     but its copy may keep deleted keys: start a new backup, or empty the target and replay the observer";
@@ -140,6 +138,12 @@ impl Cursor {
         &mut self.histories[partition]
     }
 
+    /// Whether its offsets mean the same records in a later cursor.
+    pub(super) fn has_same_records(&self, later: &Cursor) -> bool {
+        (&self.cluster_id, self.topic_id) == (&later.cluster_id, later.topic_id)
+            && self.restores.is_superset(&later.restores)
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         !self.cluster_id.is_empty()
     }
@@ -164,16 +168,17 @@ pub(super) struct Saved {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) reused: Vec<(usize, i64, i64)>,
     /// By partition, the offsets by which the observer's own cursor was ahead of this one, until their records are compared.
+    /// There is no first one if this cursor had none, as under a new name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) unverified: BTreeMap<usize, (i64, i64)>,
+    pub(super) unverified: BTreeMap<usize, (Option<i64>, i64)>,
 }
 
 impl Saved {
     /// Notes where the observer's own cursor is ahead. So it is after a crash, but also after a rollback of the data directory.
     pub(super) fn note_unverified(&mut self, own: &Cursor) {
         for (partition, &next) in own.offsets.iter().enumerate() {
-            let saved = self.cursor.offsets.get(partition).copied().unwrap_or((next - SAMPLE_OFFSETS).max(0));
-            if saved < next {
+            let saved = self.cursor.offsets.get(partition).copied();
+            if saved.unwrap_or(0) < next {
                 self.unverified.entry(partition).or_insert((saved, next)).1 = next;
             }
         }
@@ -184,7 +189,7 @@ impl Saved {
         let missed_records = self.missed_records.split_first().map(|((partition, from, until), others)| {
             let more = if others.is_empty() { String::new() } else { format!(", and in {} more ranges", others.len()) };
             format!(
-                "partition {partition} has lost records or cannot read them, and the observer cannot tell whether it has seen those that are now at \
+                "partition {partition} may have lost records, and the observer may not have seen those that are now at \
                  offsets {from}..{until}{more}. It goes on after them: start a new backup, or replay any other observer"
             )
         });

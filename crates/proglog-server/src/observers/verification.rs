@@ -1,6 +1,5 @@
 //! What an observer does about the [`Verdict`] on its cursor: it continues, rewinds, or counts as failing.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -16,8 +15,10 @@ use super::source::{self, READ_BYTES};
 /// A partition waits this long for the batch that shows whether it continues the cursor. Damage, or a store that is down, must
 /// not hold up the later records for ever.
 const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
-/// The newest records of a partition that are compared with an observer's copy. Each takes memory.
-const COMPARED_MAX: usize = 1 << 20;
+/// So many offsets before a cursor are compared with an observer's copy at most. Each record takes memory.
+const COMPARED_MAX: i64 = 1 << 20;
+/// Where nothing tells how far back that copy goes, only the newest record among so many is compared.
+const SAMPLED_MAX: i64 = 4096;
 
 impl Life {
     /// Rewinds the cursor if the partition has lost records before it. Returns whether it has.
@@ -36,7 +37,7 @@ impl Life {
             history: self.progress.cursor().histories.get(partition).cloned().unwrap_or_default(),
         };
         self.verified.remove(&partition);
-        let unreadable_since = self.unreadable_since.remove(&partition).unwrap_or_else(Instant::now);
+        let unreadable_since = self.unreadable_since.remove(&partition);
         let readable = match self.ask(|node| position.verify(node, start..end))? {
             Ok(Verdict::Continues(history)) => {
                 self.compare_records(topic, partition, start..next)?.map(|()| history)
@@ -55,11 +56,13 @@ impl Life {
                 self.verified.insert(partition);
             }
             Err(reason) => {
+                let unreadable_since = unreadable_since.unwrap_or_else(Instant::now);
                 self.unreadable_since.insert(partition, unreadable_since);
                 if unreadable_since.elapsed() < VERIFY_PATIENCE {
                     return Ok(Err(reason));
                 }
                 if next < end {
+                    self.progress.now.unverified.remove(&partition);
                     self.note_missed_records(partition, start..next, &reason)?;
                 }
             }
@@ -124,14 +127,16 @@ impl Life {
         offsets: Range<i64>,
     ) -> Result<Result<(), String>, ObserverError> {
         let Some(&(from, until)) = self.progress.now.unverified.get(&partition) else { return Ok(Ok(())) };
-        let offsets = from.max(offsets.start)..until.min(offsets.end);
+        let first = from.map_or(until - SAMPLED_MAX, |from| from.max(until - COMPARED_MAX));
+        let offsets = first.max(offsets.start)..until.min(offsets.end);
         let digests = match self.digests(topic, partition, offsets.clone())? {
             Ok(digests) if !digests.is_empty() => digests,
             other => return Ok(other.map(drop)),
         };
+        let digests = if from.is_some() { &digests[..] } else { &digests[digests.len() - 1..] };
         // A miss reads the whole copy, which must not happen again for each partition.
         let reason = if self.progress.now.missed_records.is_empty() {
-            match self.observer.lacks(partition, &digests, &self.progress) {
+            match self.observer.lacks(partition, digests, &self.progress) {
                 Ok(false) => return Ok(Ok(())),
                 Ok(true) => "its copy lacks some of them".to_string(),
                 Err(error) => format!("its copy cannot be read: {error}"),
@@ -139,17 +144,17 @@ impl Life {
         } else {
             "it may have missed others".to_string()
         };
-        self.note_missed_records(partition, offsets, &reason).map(Ok)
+        self.note_missed_records(partition, from.unwrap_or(0)..offsets.end, &reason).map(Ok)
     }
 
-    /// Those of the newest records at these offsets, in their order.
+    /// The digests of the records at these offsets, in their order.
     fn digests(
         &self,
         topic: &Topic,
         partition: usize,
         offsets: Range<i64>,
     ) -> Result<Result<Vec<u64>, String>, ObserverError> {
-        let (mut next, mut digests, mut decompressed) = (offsets.start, VecDeque::new(), Vec::new());
+        let (mut next, mut digests, mut decompressed) = (offsets.start, Vec::new(), Vec::new());
         while next < offsets.end {
             let named = (self.progress.topic().to_string(), topic.id);
             let batches = match self.ask(|node| source::read(node, named, partition, next, READ_BYTES))? {
@@ -162,14 +167,13 @@ impl Life {
                 for record in batch.records(DECOMPRESSED_BYTES_MAX, &mut decompressed)? {
                     let record = source::candidate(partition, batch.header(), record?);
                     if offsets.contains(&record.offset) {
-                        digests.push_back(source::digest(&record));
+                        digests.push(source::digest(&record));
                     }
                 }
                 next = batch.header().next_offset().max(next + 1);
             }
-            digests.drain(..digests.len().saturating_sub(COMPARED_MAX));
             self.progress.step()?;
         }
-        Ok(Ok(digests.into()))
+        Ok(Ok(digests))
     }
 }
