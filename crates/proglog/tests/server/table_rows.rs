@@ -296,7 +296,7 @@ async fn the_only_copy_has_no_record_twice_when_a_rollback_opens_a_transaction_a
         let running = site.start("a", &[]).await;
         if !is_marked {
             let error = add(&running, &[]).await.error;
-            assert!(error.as_ref().is_some_and(|it| it.contains("open from offset 0")), "{error:?}");
+            assert!(error.as_ref().is_some_and(|it| it.contains("from offset 0 on")), "{error:?}");
             Transactional::new(&running, "open", 600_000).await;
         }
         add(&running, &[r#"{"new": 1}"#]).await;
