@@ -21,6 +21,7 @@ use cel::extractors::This;
 use cel::parser::PrattParser;
 use cel::{Context, ExecutionError, IdedExpr, Value};
 use proglog_schema::read_exactly;
+use proglog_wire::batch::{BatchHeader, Record};
 use regex::bytes::{Regex, RegexBuilder};
 
 use compare::{Number, texts_equal};
@@ -67,6 +68,25 @@ pub struct Candidate<'a> {
     pub value: Option<&'a [u8]>,
     /// Names and values that go with it.
     pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
+}
+
+impl<'a> Candidate<'a> {
+    /// A record of a batch, with its first `headers_max` headers.
+    pub(crate) fn in_batch(
+        partition: i32,
+        batch: &BatchHeader,
+        record: Record<'a>,
+        headers_max: usize,
+    ) -> Self {
+        Candidate {
+            partition,
+            offset: batch.offset_of(&record),
+            timestamp: batch.timestamp_of(&record),
+            key: record.key,
+            value: record.value,
+            headers: record.headers.take(headers_max).map(|header| (header.key, header.value)).collect(),
+        }
+    }
 }
 
 /// Why a filter says neither yes nor no.

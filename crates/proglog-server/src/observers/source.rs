@@ -89,14 +89,7 @@ pub(super) async fn read(
 
 /// A record of a batch, as observers see it.
 pub(super) fn candidate<'a>(partition: usize, batch: &BatchHeader, record: Record<'a>) -> Candidate<'a> {
-    Candidate {
-        partition: partition as i32,
-        offset: batch.offset_of(&record),
-        timestamp: batch.timestamp_of(&record),
-        key: record.key,
-        value: record.value,
-        headers: record.headers.map(|header| (header.key, header.value)).collect(),
-    }
+    Candidate::in_batch(partition as i32, batch, record, usize::MAX)
 }
 
 /// Tells records apart, wherever they are. It is never stored.

@@ -85,18 +85,7 @@ pub(super) fn candidate<'a>(
     header: &BatchHeader,
     record: batch::Record<'a>,
 ) -> Candidate<'a> {
-    Candidate {
-        partition: partition as i32,
-        offset: header.offset_of(&record),
-        timestamp: header.timestamp_of(&record),
-        key: record.key,
-        value: record.value,
-        headers: record
-            .headers
-            .take(CANDIDATE_HEADERS_MAX)
-            .map(|header| (header.key, header.value))
-            .collect(),
-    }
+    Candidate::in_batch(partition as i32, header, record, CANDIDATE_HEADERS_MAX)
 }
 
 /// Records that might have matched, had the filter been able to read them.
