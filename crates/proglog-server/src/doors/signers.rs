@@ -224,21 +224,19 @@ impl FileRights {
         self.caller.as_ref().is_ok_and(|caller| self.node.authorizer().permits(caller, action, resource))
     }
 
-    /// Whether [`FileRights::hides`] can hold for a path in any version. If it cannot because the caller is an admin, a download
-    /// needs that right to its end.
+    /// Whether [`FileRights::hides`] can hold for a path in any version.
     #[doc(hidden)]
     pub fn may_hide(&self, namespace: &str, path: &str) -> bool {
-        let is_admin =
-            |caller: &Arc<Caller>| self.node.authorizer().permits(caller, Action::Admin, Resource::CLUSTER);
-        let is_of_topic = self.needed(namespace, path).and(topic_of(path)).is_some();
-        if is_of_topic && self.caller.as_ref().is_ok_and(is_admin) {
-            self.is_unfiltered.store(true, Ordering::Relaxed);
-            return false;
-        }
-        is_of_topic
+        self.needed(namespace, path).and(topic_of(path)).is_some() && !self.is_admin()
+    }
+
+    fn is_admin(&self) -> bool {
+        let authorizer = self.node.authorizer();
+        self.caller.as_ref().is_ok_and(|caller| authorizer.permits(caller, Action::Admin, Resource::CLUSTER))
     }
 
     /// Whether a file of a version is only for admins: its topic was deleted or lost, and the rules for that name mean another one.
+    /// An admin is not checked, so its download of a topic's file needs that right to its end.
     #[doc(hidden)]
     pub fn hides<'a>(
         &'a self,
@@ -246,9 +244,12 @@ impl FileRights {
         version: &'a View,
         path: &'a str,
     ) -> BoxFuture<'a, seekfs::Result<bool>> {
-        let name = topic_of(path).filter(|_| self.may_hide(namespace, path));
         Box::pin(async move {
-            let Some(name) = name else { return Ok(false) };
+            let Some(name) = self.needed(namespace, path).and(topic_of(path)) else { return Ok(false) };
+            if self.is_admin() {
+                self.is_unfiltered.store(true, Ordering::Relaxed);
+                return Ok(false);
+            }
             let origin = if self.node.tables().are_in(namespace) {
                 self.origins.of_table(version, name).await?
             } else {
