@@ -152,7 +152,7 @@ pub(super) fn tables(lsfs: &Command, products: &[Command]) -> String {
     let sets = shared(&programs.iter().flatten().collect::<Vec<_>>());
     let mut text = String::new();
     for program in &programs {
-        text += &format!("\n### {}\n\n| command | | arguments and flags |\n|---|---|---|\n", program[0].name);
+        text += &format!("\n### {}\n\n| command | | arguments and flags |\n|-|-|-|\n", program[0].name);
         for entry in program {
             let own = entry.flags.iter().filter(|flag| !sets.iter().any(|set| set.flags.contains(flag)));
             let mut flags: Vec<String> = own.map(|flag| flag.usage.clone()).collect();
@@ -163,7 +163,7 @@ pub(super) fn tables(lsfs: &Command, products: &[Command]) -> String {
     }
     text += "\n### Flags that commands share\n";
     for set in &sets {
-        text += &format!("\n#### {}\n\n| flag | |\n|---|---|\n", set.heading());
+        text += &format!("\n#### {}\n\n| flag | |\n|-|-|\n", set.heading());
         text.extend(set.flags.iter().map(|flag| row([&flag.usage, &flag.help])));
     }
     text.push('\n');
