@@ -147,29 +147,22 @@ pub(super) fn live(
 ) -> Result<(), ObserverError> {
     let (mut now, state) = post.load(life)?;
     let observer = make(&state)?;
-    match observer.cursor() {
-        Some(own) if !own.has_begun() => now.cursor = Cursor { replays: now.cursor.replays, ..own },
-        Some(own) if own.replays >= now.cursor.replays => {
-            // With a limit on its lag, it lacks what it has skipped.
-            if observer.keeps_records() && post.options.max_lag.is_none() {
-                now.note_unverified(&own);
-            }
-            now.cursor = own;
-        }
-        // A replay brings it nothing that it has.
-        Some(own) if observer.keeps_records() && own.has_same_records(&now.cursor) => {
-            now.cursor.offsets.iter_mut().zip(own.offsets).for_each(|(next, own)| *next = own.max(*next));
-            now.cursor.histories = own.histories;
-        }
-        _ => {}
+    now.resume(observer.cursor(), observer.keeps_records());
+    // With a limit on its lag, it lacks what it has skipped.
+    if !observer.keeps_records() || post.options.max_lag.is_some() {
+        now.unverified.clear();
     }
     if observer.keeps_records() {
-        // These may be about an earlier copy. Its first flush brings its own.
+        // These may be about an earlier copy. The observer's first flush brings its own.
         (now.missed_records, now.missed_tombstones) = (Vec::new(), false);
     }
     if observer.needs_tombstones() {
         // Earlier releases did not save it.
         now.caught_up_ms.get_or_insert(post.node.now_ms());
+    }
+    if !now.unverified.is_empty() {
+        // Before the first flush moves the observer's own cursor, from which these ranges came.
+        post.save(life, &now, &state)?;
     }
     let is_careful = post.seen().failure.is_some();
     let progress = Progress {
@@ -319,6 +312,10 @@ impl Life {
                 if cursor.topic_id.is_some() {
                     self.observer.change_topic()?;
                 }
+                if self.observer.keeps_records() {
+                    cursor.starts =
+                        offsets.iter().copied().enumerate().filter(|(_, start)| *start > 0).collect();
+                }
                 (cursor.offsets, cursor.histories) = (offsets, Vec::new());
                 self.verified.clear();
                 self.progress.now.unverified.clear();
@@ -334,6 +331,9 @@ impl Life {
         // The cursor may have been lowered.
         for (history, next) in cursor.histories.iter_mut().zip(&cursor.offsets) {
             history.truncate(*next);
+        }
+        for (partition, start) in &mut cursor.starts {
+            *start = cursor.offsets.get(*partition).map_or(0, |next| *next.min(start));
         }
         let now = &mut self.progress.now;
         now.unverified.retain(|at, _| cursor.offsets.get(*at) == now.cursor.offsets.get(*at));

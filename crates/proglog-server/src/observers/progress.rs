@@ -61,6 +61,8 @@ pub struct Cursor {
     pub(super) restores: BTreeSet<String>,
     /// By partition. If it has other batches there, it has reused offsets.
     pub(super) histories: Vec<BatchHistory>,
+    /// By partition, where a backup was last told to skip to. It need not have the records before that.
+    pub(super) starts: BTreeMap<usize, i64>,
 }
 
 /// A cursor in formats that name their fields.
@@ -75,6 +77,8 @@ struct NamedFields {
     restores: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     histories: Vec<BatchHistory>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    starts: BTreeMap<usize, i64>,
 }
 
 /// Binary formats may go by position, so they keep the released fields. After a restore, such a cursor is rewound at each start.
@@ -89,6 +93,8 @@ struct PositionalFields {
     restores: BTreeSet<String>,
     #[serde(skip)]
     histories: Vec<BatchHistory>,
+    #[serde(skip)]
+    starts: BTreeMap<usize, i64>,
 }
 
 impl Serialize for Cursor {
@@ -168,16 +174,73 @@ pub(super) struct Saved {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) reused: Vec<(usize, i64, i64)>,
     /// By partition, the offsets by which the observer's own cursor was ahead of this one, until their records are compared.
-    /// There is no first one if this cursor had none, as under a new name.
+    /// The first offset is `None` if this cursor had none, as under a new name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) unverified: BTreeMap<usize, (Option<i64>, i64)>,
+    /// Set from a replay until the next start: the offsets of a replay do not say what the observer has read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) before_replay: Option<LastRead>,
+}
+
+/// How far an observer had read, as [`Saved`] has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastRead {
+    offsets: Vec<i64>,
+    caught_up_ms: Option<i64>,
 }
 
 impl Saved {
+    /// What is left after a replay to this cursor.
+    pub(super) fn replayed(self, cursor: Cursor, now_ms: i64) -> Saved {
+        let replays = self.cursor.replays + 1;
+        let former = if self.cursor.topic_id == cursor.topic_id { self.clone() } else { Saved::default() };
+        Saved {
+            topic: self.topic,
+            cursor: Cursor { replays, ..cursor },
+            caught_up_ms: Some(now_ms),
+            before_replay: Some(former.last_read()),
+            reused: former.reused,
+            unverified: former.unverified,
+            ..Saved::default()
+        }
+    }
+
+    /// Reconciles the cursor with the one that an observer keeps itself.
+    pub(super) fn resume(&mut self, own: Option<Cursor>, keeps_records: bool) {
+        let last_read = self.last_read();
+        self.before_replay = None;
+        match own {
+            Some(own) if !own.has_begun() => self.cursor = Cursor { replays: self.cursor.replays, ..own },
+            Some(own) if own.replays >= self.cursor.replays => {
+                self.continue_after(&last_read, &own);
+                self.cursor = own;
+            }
+            // A replay does not bring again what the copy has.
+            Some(own) if keeps_records && own.has_same_records(&self.cursor) => {
+                self.continue_after(&last_read, &own);
+                (self.cursor.histories, self.cursor.starts) = (own.histories, own.starts);
+                for (partition, next) in self.cursor.offsets.iter_mut().enumerate() {
+                    let copied = own.offsets.get(partition).copied().unwrap_or(0);
+                    if *next > copied {
+                        self.cursor.starts.insert(partition, *next);
+                    }
+                    *next = copied.max(*next);
+                }
+            }
+            _ => self.unverified.clear(),
+        }
+    }
+
+    fn last_read(&self) -> LastRead {
+        let present = || LastRead { offsets: self.cursor.offsets.clone(), caught_up_ms: self.caught_up_ms };
+        self.before_replay.clone().unwrap_or_else(present)
+    }
+
     /// Notes where the observer's own cursor is ahead. So it is after a crash, but also after a rollback of the data directory.
-    pub(super) fn note_unverified(&mut self, own: &Cursor) {
+    fn continue_after(&mut self, last_read: &LastRead, own: &Cursor) {
+        self.caught_up_ms = last_read.caught_up_ms;
         for (partition, &next) in own.offsets.iter().enumerate() {
-            let saved = self.cursor.offsets.get(partition).copied();
+            let saved = last_read.offsets.get(partition).copied();
             if saved.unwrap_or(0) < next {
                 self.unverified.entry(partition).or_insert((saved, next)).1 = next;
             }

@@ -171,17 +171,12 @@ impl LogEventPublisher {
             watcher.take().ok_or("it was stopped")?.stop().await;
             let saved = blocking(move || -> Result<(), ObserverError> {
                 let life = post.next_life();
-                let former = post.load(life).map(|(saved, _)| saved).unwrap_or_default();
-                let replays = former.cursor.replays + 1;
-                let reused = if former.cursor.topic_id == topic_id { former.reused } else { Vec::new() };
+                let former = post
+                    .load(life)
+                    .map_or_else(|_| Saved { topic: name, ..Saved::default() }, |(saved, _)| saved);
                 let restores = stored_restores(post.node.env(), post.node.dir())?.into_iter().collect();
-                let saved = Saved {
-                    topic: name,
-                    cursor: Cursor { cluster_id, topic_id, replays, offsets, restores, ..Cursor::default() },
-                    caught_up_ms: Some(post.node.now_ms()),
-                    reused,
-                    ..Saved::default()
-                };
+                let cursor = Cursor { cluster_id, topic_id, offsets, restores, ..Cursor::default() };
+                let saved = former.replayed(cursor, post.node.now_ms());
                 post.save(life, &saved, &[])?;
                 let mut seen = post.seen();
                 (seen.saved, seen.report, seen.series, seen.failure) =

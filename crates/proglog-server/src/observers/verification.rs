@@ -17,7 +17,7 @@ use super::source::{self, READ_BYTES};
 const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
 /// So many offsets before a cursor are compared with an observer's copy at most. Each record takes memory.
 const COMPARED_MAX: i64 = 1 << 20;
-/// Where nothing tells how far back that copy goes, only the newest record among so many is compared.
+/// Without a saved cursor, a purge may explain any older gap in that copy. Then only the newest record among so many is compared.
 const SAMPLED_MAX: i64 = 4096;
 
 impl Life {
@@ -127,7 +127,8 @@ impl Life {
         offsets: Range<i64>,
     ) -> Result<Result<(), String>, ObserverError> {
         let Some(&(from, until)) = self.progress.now.unverified.get(&partition) else { return Ok(Ok(())) };
-        let first = from.map_or(until - SAMPLED_MAX, |from| from.max(until - COMPARED_MAX));
+        let start = self.progress.cursor().starts.get(&partition).copied().unwrap_or(0);
+        let first = from.map_or(start.max(until - SAMPLED_MAX), |from| from.max(until - COMPARED_MAX));
         let offsets = first.max(offsets.start)..until.min(offsets.end);
         let digests = match self.digests(topic, partition, offsets.clone())? {
             Ok(digests) if !digests.is_empty() => digests,

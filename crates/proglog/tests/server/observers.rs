@@ -744,12 +744,11 @@ async fn a_backup_that_cannot_tell_which_records_are_new_goes_on_with_an_alarm()
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_not_misled_by_a_batch_that_is_sent_again_nor_made_healthy_by_a_replay() {
-    let dir = tempfile::tempdir().unwrap();
-    let (lost, old) = (dir.path().join("lost"), dir.path().join("old"));
+/// Leaves a backup of 13 offsets, and returns a snapshot that has another record at offset 11, between two equal batches.
+async fn roll_back_unnoticed(dir: &Path) -> std::path::PathBuf {
+    let (lost, old) = (dir.join("lost"), dir.join("old"));
     let back_up = async |running: Running, offset: i64| {
-        let publisher = start_backup(&running, dir.path(), Start::Beginning);
+        let publisher = start_backup(&running, dir, Start::Beginning);
         is(&publisher, "backup", |info| info.offsets == [offset]).await;
         publisher.stop().await;
         running.stop().await;
@@ -766,16 +765,142 @@ async fn a_backup_is_not_misled_by_a_batch_that_is_sent_again_nor_made_healthy_b
         }
         if dir == &lost { back_up(running, 13).await } else { running.stop().await }
     }
+    old
+}
 
-    let running = run(&old, 0, 30..31).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_is_not_misled_by_a_batch_that_is_sent_again_and_only_a_new_one_is_healthy() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = run(&roll_back_unnoticed(dir.path()).await, 0, 30..31).await;
     let publisher = start_backup(&running, dir.path(), Start::Beginning);
     is(&publisher, "backup", |info| info.offsets == [14]).await;
     assert!(publisher.describe("backup").await.unwrap().reason.unwrap().contains("at offsets 10..13"));
     publisher.replay("backup", Start::Beginning).await.unwrap();
     is(&publisher, "backup", |info| info.offsets == [14]).await;
     assert_eq!(publisher.describe("backup").await.unwrap().state, ObserverState::Failing);
+
+    fs::rename(dir.path().join("backup"), dir.path().join("moved")).unwrap();
+    is(&publisher, "backup", |info| {
+        info.restarts > 0 && info.offsets == [14] && info.state == ObserverState::Running
+    })
+    .await;
+    assert_eq!(backed_up(dir.path()), Vec::from_iter((0..10).chain([98, 20, 99, 30])));
     publisher.stop().await;
     running.stop().await;
+}
+
+/// Starts a backup that cannot open its directory until it was replayed from each of these.
+async fn start_replayed_backup(running: &Running, dir: &Path, replays: &[Start]) -> Arc<LogEventPublisher> {
+    let (publisher, is_mounted) =
+        (LogEventPublisher::new(running.node.clone()), Arc::<AtomicBool>::default());
+    let (backup, can_open) = (Backup { dir: dir.join("backup") }, Arc::clone(&is_mounted));
+    let open =
+        move |_: &[u8]| if can_open.load(Ordering::SeqCst) { backup.open() } else { Err("no disk".into()) };
+    publisher.add("backup", ObserverOptions::of(TOPIC), open).unwrap();
+    for &from in replays {
+        until("the replay", async || publisher.replay("backup", from).await.is_ok()).await;
+    }
+    is_mounted.store(true, Ordering::SeqCst);
+    publisher
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_that_is_replayed_before_it_can_start_still_tells_a_rollback() {
+    // With a replay after the snapshot, the copy has counted as many as the node.
+    let cases = [(false, &[Start::Beginning; 2][..]), (false, &[Start::End; 2]), (true, &[Start::End])];
+    for (was_replayed, replays) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let old = roll_back_unnoticed(dir.path()).await;
+        if was_replayed {
+            let running = run(&dir.path().join("lost"), 0, 0..0).await;
+            let publisher = start_replayed_backup(&running, dir.path(), &[Start::Beginning]).await;
+            is(&publisher, "backup", |info| info.offsets == [13]).await;
+            publisher.stop().await;
+            running.stop().await;
+        }
+        let running = run(&old, 0, 0..0).await;
+        let publisher = start_replayed_backup(&running, dir.path(), replays).await;
+        is(&publisher, "backup", |info| {
+            info.reason.is_some_and(|reason| reason.contains("at offsets 10..13"))
+        })
+        .await;
+        publisher.stop().await;
+        running.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_under_a_new_name_is_not_blamed_for_what_a_replay_has_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = run(&dir.path().join("data"), 0, 0..10).await;
+    let publisher = start_backup(&running, dir.path(), Start::Beginning);
+    is(&publisher, "backup", |info| info.offsets == [10]).await;
+    publisher.stop().await;
+    produce(&running.address(), 10..20).await;
+    let publisher = start_replayed_backup(&running, dir.path(), &[Start::End]).await;
+    is(&publisher, "backup", |info| info.offsets == [20] && info.report["records"] == 10).await;
+    publisher.remove("backup").await.unwrap();
+
+    let publisher = start_replayed_backup(&running, dir.path(), &[Start::Beginning; 2]).await;
+    produce(&running.address(), 20..21).await;
+    is(&publisher, "backup", |info| info.offsets == [21] && info.state == ObserverState::Running).await;
+    assert_eq!(backed_up(dir.path()), Vec::from_iter((0..10).chain([20])));
+    publisher.stop().await;
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_does_not_hide_that_a_backup_has_missed_a_tombstone() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(&dir.path().join("data")).await;
+    let call = |words: String, input: &str| {
+        let words = format!("{words} --server {}", running.address());
+        tokio::task::block_in_place(|| pipe(&Vec::from_iter(words.split(' ')), input.as_bytes()))
+    };
+    let compacted = "-c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
+    call(format!("topic create {TOPIC} {compacted} -c delete.retention.ms=2000"), "");
+    call(format!("produce {TOPIC} -K :"), "a:1\nb:1\n");
+    let publisher = start_backup(&running, dir.path(), Start::Beginning);
+    is(&publisher, "backup", |info| info.offsets == [2]).await;
+    publisher.stop().await;
+    call(format!("produce {TOPIC} -K : -Z"), "a:\nc:1\n");
+    until("the compaction", async || records_of(&running.address(), TOPIC).await[&0].len() == 2).await;
+
+    let publisher = start_replayed_backup(&running, dir.path(), &[Start::Beginning]).await;
+    is(&publisher, "backup", |info| info.reason.is_some_and(|reason| reason.contains("tombstones"))).await;
+    publisher.stop().await;
+    running.stop().await;
+}
+
+#[test]
+fn a_backup_that_began_at_the_end_of_a_compacted_topic_stays_healthy_under_a_new_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let serve_as = |name: &str| {
+        let config = format!(
+            "observers.{name} = {{ kind = 'backup', topic = 'state', dir = 'backup', from = 'end' }}"
+        );
+        fs::write(dir.path().join("config.toml"), config).unwrap();
+        serve(dir.path())
+    };
+    let serving = Serving::start(&dir.path().join("data"), 0);
+    serving.call("produce state -K :", "a:1\nb:1\n");
+    serving.stop();
+
+    // Compaction then removes all that the backup has, and leaves what it has not.
+    let serving = serve_as("first");
+    wait("the start", || describe(&serving, "first").offsets == [2]);
+    serving.call("produce state -K : -Z", "c:1\nc:\n");
+    wait("the backup", || describe(&serving, "first").offsets == [4]);
+    let compacted = "-c cleanup.policy=compact -c segment.ms=1 -c min.cleanable.dirty.ratio=0";
+    serving.call(&format!("topic alter state {compacted} -c delete.retention.ms=0"), "");
+    wait("the compaction", || serving.call("consume state --format {key}\\n", "") == "a\nb\n");
+    serving.stop();
+
+    let serving = serve_as("second");
+    serving.call("produce state -K :", "d:1\n");
+    wait("the next record", || describe(&serving, "second").offsets == [5]);
+    let second = describe(&serving, "second");
+    assert!(second.state == ObserverState::Running && second.report["records"] == 3, "{second:?}");
 }
 
 /// Leaves a backup with a cursor as 189bf7f writes it.
