@@ -160,10 +160,6 @@ pub(super) fn live(
         // Earlier releases did not save it.
         now.caught_up_ms.get_or_insert(post.node.now_ms());
     }
-    if !now.unverified.is_empty() {
-        // Before the first flush moves the observer's own cursor, from which these ranges came.
-        post.save(life, &now, &state)?;
-    }
     let is_careful = post.seen().failure.is_some();
     let progress = Progress {
         post,
@@ -201,6 +197,10 @@ impl Life {
             match self.follow_topic()? {
                 // Before the first record: a start at the end is then the same after a crash.
                 _ if !has_started && self.progress.cursor().has_begun() => {
+                    if self.observer.keeps_records() {
+                        // The flush may move the copy's cursor, from which the unverified ranges came.
+                        self.progress.save(&self.observer.state())?;
+                    }
                     self.save()?;
                     has_started = true;
                     continue;

@@ -177,7 +177,7 @@ pub(super) struct Saved {
     /// The first offset is `None` if this cursor had none, as under a new name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) unverified: BTreeMap<usize, (Option<i64>, i64)>,
-    /// Set from a replay until the next start: the offsets of a replay do not say what the observer has read.
+    /// Set from a replay until the next save: the offsets of a replay do not say what the observer has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) before_replay: Option<LastRead>,
 }
@@ -207,13 +207,14 @@ impl Saved {
 
     /// Reconciles the cursor with the one that an observer keeps itself.
     pub(super) fn resume(&mut self, own: Option<Cursor>, keeps_records: bool) {
-        let last_read = self.last_read();
-        self.before_replay = None;
+        let (last_read, was_replayed) = (self.last_read(), self.before_replay.take().is_some());
+        let replays = self.cursor.replays;
         match own {
-            Some(own) if !own.has_begun() => self.cursor = Cursor { replays: self.cursor.replays, ..own },
-            Some(own) if own.replays >= self.cursor.replays => {
+            Some(own) if !own.has_begun() => self.cursor = Cursor { replays, ..own },
+            // An older copy that was put back may have missed a replay.
+            Some(own) if keeps_records && (own.replays >= replays || !was_replayed) => {
                 self.continue_after(&last_read, &own);
-                self.cursor = own;
+                self.cursor = Cursor { replays: replays.max(own.replays), ..own };
             }
             // A replay does not bring again what the copy has.
             Some(own) if keeps_records && own.has_same_records(&self.cursor) => {
@@ -227,6 +228,7 @@ impl Saved {
                     *next = copied.max(*next);
                 }
             }
+            Some(own) if own.replays >= replays => self.cursor = own,
             _ => self.unverified.clear(),
         }
     }
@@ -236,13 +238,15 @@ impl Saved {
         self.before_replay.clone().unwrap_or_else(present)
     }
 
-    /// Notes where the observer's own cursor is ahead. So it is after a crash, but also after a rollback of the data directory.
+    /// Notes where a copy's own cursor is ahead. So it is after a crash, but also after a rollback of the data directory.
     fn continue_after(&mut self, last_read: &LastRead, own: &Cursor) {
         self.caught_up_ms = last_read.caught_up_ms;
         for (partition, &next) in own.offsets.iter().enumerate() {
             let saved = last_read.offsets.get(partition).copied();
             if saved.unwrap_or(0) < next {
-                self.unverified.entry(partition).or_insert((saved, next)).1 = next;
+                // An earlier range does not grow over offsets that a replay has skipped.
+                let adjacent = self.unverified.get(&partition).filter(|(_, until)| saved <= Some(*until));
+                self.unverified.insert(partition, (adjacent.map_or(saved, |(from, _)| *from), next));
             }
         }
     }
@@ -494,4 +498,31 @@ pub(super) fn state_of<T: Default + serde::de::DeserializeOwned>(state: &[u8]) -
 /// The bytes of such a state.
 pub(super) fn bytes_of(state: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(state).expect("numbers and texts are JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(next: i64, replays: u64) -> Cursor {
+        Cursor {
+            cluster_id: "c".into(),
+            topic_id: Some(1),
+            replays,
+            offsets: vec![next],
+            ..Cursor::default()
+        }
+    }
+
+    #[test]
+    fn offsets_that_a_replay_has_skipped_are_never_unverified() {
+        let mut saved = Saved { cursor: at(8, 0), ..Saved::default() }.replayed(at(20, 0), 0);
+        saved.resume(Some(at(10, 0)), true);
+        assert_eq!((saved.cursor.offsets(), saved.unverified[&0]), (&[20][..], (Some(8), 10)));
+        // Crashes after the first flush, and after later ones.
+        for (copied, unverified) in [(20, (Some(8), 10)), (25, (Some(20), 25)), (30, (Some(20), 30))] {
+            saved.resume(Some(at(copied, 1)), true);
+            assert_eq!(saved.unverified[&0], unverified);
+        }
+    }
 }

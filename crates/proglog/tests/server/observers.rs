@@ -850,6 +850,30 @@ async fn a_backup_under_a_new_name_is_not_blamed_for_what_a_replay_has_skipped()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_copy_of_a_backup_catches_up_although_it_has_missed_a_replay() {
+    let dir = tempfile::tempdir().unwrap();
+    let [backup, older] = ["backup", "older"].map(|name| dir.path().join(name));
+    let running = run(&dir.path().join("data"), 0, 0..10).await;
+    let back_up = async |replays: &[Start], records: u64| {
+        let publisher = start_replayed_backup(&running, dir.path(), replays).await;
+        is(&publisher, "backup", |info| {
+            info.report["records"] == records && info.state == ObserverState::Running
+        })
+        .await;
+        publisher.stop().await;
+    };
+    back_up(&[], 10).await;
+    super::golden::copy(&backup, &older);
+    produce(&running.address(), 10..20).await;
+    back_up(&[Start::Beginning], 20).await;
+    fs::remove_dir_all(&backup).unwrap();
+    fs::rename(&older, &backup).unwrap();
+    back_up(&[], 20).await;
+    assert_eq!(backed_up(dir.path()), Vec::from_iter(0..20));
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replay_does_not_hide_that_a_backup_has_missed_a_tombstone() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(&dir.path().join("data")).await;
