@@ -49,7 +49,7 @@ fn normalized_authorization(request: &Request) -> Option<HeaderValue> {
 /// This list is part of what is signed, so a URL with a correct signature is signed again. `s3s` checks the rest, such as its expiry.
 fn normalized_presigned_url(request: &Request, gate: &dyn Gate) -> Option<Uri> {
     let uri = request.uri();
-    uri.query().filter(|query| query.contains("SignedHeaders") && gate.checks_signatures())?;
+    uri.query().filter(|_| gate.checks_signatures())?;
     let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(uri).ok()?;
     let url = PresignedUrlV4::parse(&query, u32::MAX).ok()?;
     let present: Vec<&str> =
