@@ -9,10 +9,11 @@ use proglog_wire::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::cursor::{Cursor, ObserverError};
 use super::delivery::{Delivery, parse_url};
 use super::field::text_of;
 use super::life::LogObserver;
-use super::progress::{Cursor, ObserverError, Progress, bytes_of, state_of};
+use super::progress::{Progress, bytes_of, state_of};
 use super::publisher::LogEventPublisher;
 use super::windows::{Period, Windows};
 use crate::filter::{Candidate, Filter, FilterFault};

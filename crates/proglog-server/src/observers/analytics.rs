@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::cursor::ObserverError;
 use super::field::Field;
 use super::life::LogObserver;
-use super::progress::{ObserverError, Progress, bytes_of, state_of};
+use super::progress::{Progress, bytes_of, state_of};
 use super::windows::{Period, Windows};
 use crate::filter::Candidate;
 

@@ -12,8 +12,10 @@ use proglog_wire::batch::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::cursor::{Cursor, ObserverError};
 use super::life::LogObserver;
-use super::progress::{Cursor, ObserverError, Progress, Saved};
+use super::progress::Progress;
+use super::saved::Saved;
 use super::source;
 use crate::filter::Candidate;
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::cursor::ObserverError;
 use super::field::Field;
 use super::life::LogObserver;
-use super::progress::{ObserverError, Progress, bytes_of, state_of};
+use super::progress::{Progress, bytes_of, state_of};
 use crate::filter::Candidate;
 
 /// The series of records without the field, and of those that there is no room for.

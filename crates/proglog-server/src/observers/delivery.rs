@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::runtime::{Builder, Runtime};
 
-use super::progress::{ObserverError, Progress};
+use super::cursor::ObserverError;
+use super::progress::Progress;
 
 /// A running command is looked at more and more seldom, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(2);

@@ -12,8 +12,9 @@ use serde::Deserialize;
 use tokio::runtime::{Builder, Runtime};
 
 use super::backup::as_new;
+use super::cursor::ObserverError;
 use super::life::LogObserver;
-use super::progress::{LastProducer, ObserverError, Progress};
+use super::progress::{LastProducer, Progress};
 use crate::filter::Candidate;
 
 /// A batch is sent again for this long, and is then there once. After a longer time a new life may repeat it.

@@ -11,9 +11,11 @@ use proglog_node::node::{Node, PartitionFault, clamp_to_former_ends, stored_rest
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::{BatchHeader, BatchHistory, Batches};
 
+use super::cursor::{Cursor, ObserverError};
 use super::divergence::history_batches;
 use super::freshness::Freshness;
-use super::progress::{Cursor, MISSED_TOMBSTONES, ObserverError, Post, Progress};
+use super::progress::{Post, Progress};
+use super::saved::MISSED_TOMBSTONES;
 use super::source::{self, READ_BYTES};
 use super::tombstones::{Milestone, is_late};
 use crate::filter::Candidate;

@@ -16,8 +16,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::cursor::{Cursor, ObserverError};
 use super::life::{LogObserver, Make, live};
-use super::progress::{Cursor, ObserverError, ObserverOptions, Post, STOP_TIME, Saved};
+use super::progress::{ObserverOptions, Post, STOP_TIME};
+use super::saved::Saved;
 use super::source;
 
 /// The pause before a new life doubles with each failure in a row.

@@ -3,7 +3,7 @@
 //! A tombstone stays for `delete.retention.ms` after the earlier records of its key have gone. So an observer that has read one of those
 //! gets the tombstone, unless it began, or last had all records, longer ago than that.
 
-use super::progress::Saved;
+use super::saved::Saved;
 use super::source::Ends;
 
 /// The saved time moves in steps of this part of the retention, so that an idle observer seldom writes.

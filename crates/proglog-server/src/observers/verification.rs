@@ -7,9 +7,9 @@ use proglog_node::meta::Topic;
 use proglog_partition::partition::DECOMPRESSED_BYTES_MAX;
 use proglog_wire::batch::Batches;
 
+use super::cursor::ObserverError;
 use super::divergence::{Position, Verdict};
 use super::life::Life;
-use super::progress::ObserverError;
 use super::source::{self, READ_BYTES};
 
 /// A partition waits this long for the batch that shows whether it continues the cursor. Damage, or a store that is down, must
