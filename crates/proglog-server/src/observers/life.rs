@@ -71,7 +71,8 @@ pub trait LogObserver {
         Vec::new()
     }
 
-    /// The cursor that it has kept itself, or the default if it would keep one. That counts instead of the saved one.
+    /// The cursor that it has kept itself, or the default if it would keep one. That counts instead of the saved one, unless a
+    /// replay is newer. It is asked at the start, and after a replay at each save until it has stored that.
     fn cursor(&self) -> Option<Cursor> {
         None
     }
@@ -234,6 +235,10 @@ impl Life {
 
     pub(super) fn save(&mut self) -> Result<(), ObserverError> {
         self.observer.flush(&mut self.progress)?;
+        let now = &mut self.progress.now;
+        if now.cursor.replays > 0 && !now.replay_stored {
+            now.replay_stored = self.observer.cursor().is_some_and(|own| own.replays >= now.cursor.replays);
+        }
         let state = self.observer.state();
         let (report, series) = (self.observer.report(), self.observer.series());
         self.progress.save(&state)?;

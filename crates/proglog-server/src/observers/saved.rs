@@ -35,6 +35,9 @@ pub(super) struct Saved {
     /// Set from a replay until the next save: the offsets of a replay do not say what the observer has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) before_replay: Option<LastRead>,
+    /// The observer's own cursor has counted the last replay. One that has not is then from an older copy of its store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) replay_stored: bool,
 }
 
 /// How far an observer had read, as [`Saved`] has it.
@@ -62,14 +65,15 @@ impl Saved {
 
     /// Reconciles the cursor with the one that an observer keeps itself.
     pub(super) fn resume(&mut self, own: Option<Cursor>, keeps_records: bool) {
-        let (last_read, was_replayed) = (self.last_read(), self.before_replay.take().is_some());
-        let replays = self.cursor.replays;
+        let (last_read, replays) = (self.last_read(), self.cursor.replays);
+        self.before_replay = None;
         match own {
             Some(own) if !own.has_begun() => self.cursor = Cursor { replays, ..own },
-            // An older copy that was put back may have missed a replay.
-            Some(own) if keeps_records && (own.replays >= replays || !was_replayed) => {
-                self.continue_after(&last_read, &own);
-                self.cursor = Cursor { replays: replays.max(own.replays), ..own };
+            Some(own) if own.replays >= replays || self.replay_stored => {
+                if keeps_records {
+                    self.continue_after(&last_read, &own);
+                }
+                self.cursor = own;
             }
             // A replay does not bring again what the copy has.
             Some(own) if keeps_records && own.has_same_records(&self.cursor) => {
@@ -83,7 +87,6 @@ impl Saved {
                     *next = copied.max(*next);
                 }
             }
-            Some(own) if own.replays >= replays => self.cursor = own,
             _ => self.unverified.clear(),
         }
     }
@@ -130,6 +133,18 @@ mod tests {
             replays,
             offsets: vec![next],
             ..Cursor::default()
+        }
+    }
+
+    #[test]
+    fn a_replay_outlasts_starts_until_the_observer_has_stored_it() {
+        for keeps_records in [true, false] {
+            let mut saved = Saved { cursor: at(10, 0), ..Saved::default() }.replayed(at(20, 0), 0);
+            for (replay_stored, next) in [(false, 20), (false, 20), (true, 10)] {
+                saved.replay_stored = replay_stored;
+                saved.resume(Some(at(10, 0)), keeps_records);
+                assert_eq!(saved.cursor.offsets(), [next]);
+            }
         }
     }
 

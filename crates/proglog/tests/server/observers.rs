@@ -17,8 +17,8 @@ use proglog::client::{Client, FetchedRecord, ProducerOptions, Start};
 use proglog::filter::Candidate;
 use proglog::meta::{CommittedOffset, MetaCommand};
 use proglog::observers::{
-    Alerts, Backup, BackupReader, Forward, LogEventPublisher, LogObserver, ObserverError, ObserverOptions,
-    Progress,
+    Alerts, Backup, BackupReader, Cursor, Forward, LogEventPublisher, LogObserver, ObserverError,
+    ObserverOptions, Progress,
 };
 use serde_json::{Value, json};
 
@@ -225,6 +225,55 @@ async fn an_observer_begins_where_it_is_told_and_follows_its_topic() {
     is(&publisher, "backup", |info| info.reason.is_some_and(|reason| reason.contains("of another topic")))
         .await;
     publisher.stop().await;
+}
+
+/// A cursor, and the offsets of the records since the last replay.
+type Store = Arc<Mutex<(Cursor, Vec<i64>)>>;
+
+struct Storing(Store);
+
+impl LogObserver for Storing {
+    fn observe(&mut self, record: &Candidate<'_>, progress: &mut Progress) -> Result<(), ObserverError> {
+        let (cursor, offsets) = &mut *self.0.lock().unwrap();
+        if cursor.replays() != progress.cursor().replays() {
+            offsets.clear();
+        }
+        offsets.push(record.offset);
+        cursor.clone_from(progress.cursor());
+        Ok(())
+    }
+
+    fn cursor(&self) -> Option<Cursor> {
+        Some(self.0.lock().unwrap().0.clone())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_observer_whose_store_is_put_back_to_before_a_replay_misses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (running, store) = (run(dir.path(), 0, 0..10).await, Store::default());
+    let observe_until = async |next: i64| {
+        let (publisher, store) = (LogEventPublisher::new(running.node.clone()), Arc::clone(&store));
+        publisher.add("own", ObserverOptions::of(TOPIC), move |_| Ok(Storing(Arc::clone(&store)))).unwrap();
+        is(&publisher, "own", |info| info.offsets == [next]).await;
+        publisher
+    };
+    let publisher = observe_until(10).await;
+    let older = store.lock().unwrap().clone();
+    publisher.replay("own", Start::Offset(5)).await.unwrap();
+    produce(&running.address(), 10..20).await;
+    is(&publisher, "own", |info| info.offsets == [20]).await;
+    publisher.stop().await;
+
+    for (is_put_back, first, next) in [(false, 5, 21), (true, 0, 22)] {
+        if is_put_back {
+            store.lock().unwrap().clone_from(&older);
+        }
+        produce(&running.address(), next as u64 - 1..next as u64).await;
+        observe_until(next).await.stop().await;
+        assert_eq!(store.lock().unwrap().1, Vec::from_iter(first..next));
+    }
+    running.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
