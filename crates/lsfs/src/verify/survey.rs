@@ -68,7 +68,7 @@ pub(crate) struct Surveyed {
     pub(crate) records: u64,
     /// Their payload bytes as stored.
     pub(crate) stored_bytes: u64,
-    /// All damage, in order, with the records that each has cost.
+    /// All damage, with the records that each has cost.
     pub(crate) damage: Vec<Corruption>,
     /// Blocks whose tailer does not match. No record is lost by this.
     pub(crate) bad_tailers: Vec<u32>,
@@ -80,6 +80,11 @@ impl Surveyed {
     /// The index after the last lost record; 0 if none is lost.
     pub(crate) fn lost_end(&self) -> u64 {
         self.damage.iter().filter_map(|damage| Some(damage.records.as_ref()?.end)).max().unwrap_or(0)
+    }
+
+    fn add_bad_tailer(&mut self, block: u32, damage: Corruption) {
+        self.damage.push(damage);
+        self.bad_tailers.push(block);
     }
 }
 
@@ -118,8 +123,16 @@ pub(crate) fn survey(
     stretch: &Stretch,
     progress: impl FnMut(u64),
 ) -> Result<Surveyed> {
-    let mut walk = Walk { blocks, stretch, expected: stretch.first_index, found: Surveyed::default() };
+    let (expected, found) = (stretch.first_index, Surveyed::default());
+    let mut walk = Walk { blocks, stretch, expected, found, maybe_torn: Vec::new() };
     walk.run(progress)?;
+    // A writer keeps these blocks as they are, since a later one ends a record.
+    let end = walk.found.end.map_or(0, |(position, _)| position);
+    for (number, damage) in walk.maybe_torn {
+        if blocks.position_of(number + 1) < end {
+            walk.found.add_bad_tailer(number, damage);
+        }
+    }
     Ok(walk.found)
 }
 
@@ -128,6 +141,8 @@ struct Walk<'a> {
     stretch: &'a Stretch,
     expected: u64,
     found: Surveyed,
+    /// Blocks with a bad tailer that no watermark calls durable.
+    maybe_torn: Vec<(u32, Corruption)>,
 }
 
 impl Walk<'_> {
@@ -138,6 +153,11 @@ impl Walk<'_> {
         let mut records = Records::new(self.blocks.reader, start.0, start.1, Some(self.expected), false)
             .with_epochs(&self.stretch.epochs);
         let (mut first, mut count, mut checked_below) = (start.0, 0, start.0);
+        if start.0 > 1 && start.1 == 0 {
+            // The survey that ended with this block could not tell its tailer from a torn one.
+            let read = self.blocks.read(start.0 - 1, &mut run[..block_bytes])?;
+            self.check_tailers(&run[..read], start.0 - 1, 0);
+        }
         let mut attempts = 1;
         // What lies before this place is not read again.
         let mut resumed_at = start;
@@ -278,8 +298,7 @@ impl Walk<'_> {
         for (image, number) in run.chunks_exact(reader.block_bytes).zip(first..) {
             end = number + 1;
             // A torn write may have damaged the last block's tailer. The next writer rewrites it.
-            let is_durable = self.blocks.position_of(end) <= self.stretch.durable.position;
-            if number < checked_below || number >= self.stretch.last_block || !is_durable {
+            if number < checked_below || number >= self.stretch.last_block {
                 continue;
             }
             let Ok(header) = reader.header(image, number) else { continue };
@@ -290,8 +309,12 @@ impl Walk<'_> {
             if last.end() == usize::from(header.used_bytes) && BlockTailer::decode(image) != Some(good) {
                 let position = self.blocks.position_of(end) - BLOCK_TAILER_BYTES as u64;
                 let reason = "block tailer does not match the block".to_string();
-                self.found.damage.push(self.damage(position, last.index..last.index, reason));
-                self.found.bad_tailers.push(number);
+                let damage = self.damage(position, last.index..last.index, reason);
+                if self.blocks.position_of(end) <= self.stretch.durable.position {
+                    self.found.add_bad_tailer(number, damage);
+                } else {
+                    self.maybe_torn.push((number, damage));
+                }
             }
         }
         end.max(checked_below)

@@ -211,6 +211,45 @@ fn fuzz_segments() {
     fuzz_checksummed(&seeds, mend, target);
 }
 
+/// Also at the end that the manifest knows, and in the last write, which no watermark covers.
+#[test]
+fn the_repair_mends_each_block_tailer_that_verify_reports() {
+    let mut unmended = Vec::new();
+    for (name, golden) in &sound().directories {
+        for appended_bytes in [0, 2000] {
+            let disk = || {
+                let disk = golden.on_disk();
+                if appended_bytes == 0 {
+                    return disk;
+                }
+                let stream = RecordStream::open_in(sim_env(&disk, 1), DIR, StreamOptions::default()).unwrap();
+                stream
+                    .append(
+                        1,
+                        &Vec::from_iter((0..appended_bytes).map(|at: u32| at.pow(2).wrapping_mul(at) as u8)),
+                    )
+                    .unwrap();
+                disk.restart()
+            };
+            let verify = |disk: &SimDisk| lsfs::verify(&sim_env(disk, 1), Path::new(DIR), |_| {}).unwrap();
+            let whole = disk();
+            let records = verify(&whole).records;
+            for path in whole.paths().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")) {
+                let bytes = whole.contents(path).unwrap();
+                for at in (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"blkE")) {
+                    let damaged = disk();
+                    damaged.flip_bit(path, 8 * at as u64).unwrap();
+                    plan(&sim_env(&damaged, 3), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+                    let report = verify(&damaged);
+                    assert_eq!(report.records, records, "{name}, byte {at}");
+                    unmended.extend(report.damage.first().map(|_| (name, appended_bytes, at)));
+                }
+            }
+        }
+    }
+    assert_eq!(unmended, []);
+}
+
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.
 type Finding = (&'static str, &'static str, Vec<(usize, Vec<u8>)>, usize);
 
