@@ -214,7 +214,7 @@ fn of_manifest(
                 plan.findings.truncate(findings_before);
                 return Ok(None);
             }
-            found.is_blocked = end_is_damaged || !rest.damage.is_empty();
+            found.is_blocked = end_is_damaged || rest.has_damaged_slices();
             good_end = rest.end.unwrap_or(good_end).max(good_end);
             written.end = written.end.max(file.written(&scan).end);
             let lost_end = rest.lost_end();

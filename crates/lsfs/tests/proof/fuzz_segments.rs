@@ -214,7 +214,12 @@ fn fuzz_segments() {
 /// Also at the end that the manifest knows, and in the last write, which no watermark covers.
 #[test]
 fn the_repair_mends_each_block_tailer_that_verify_reports() {
-    let mut unmended = Vec::new();
+    let segments = |disk: &SimDisk| {
+        Vec::from_iter(
+            disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "seg")),
+        )
+    };
+    let mut reported = Vec::new();
     for (name, golden) in &sound().directories {
         for appended_bytes in [0, 2000] {
             let disk = || {
@@ -234,20 +239,30 @@ fn the_repair_mends_each_block_tailer_that_verify_reports() {
             let verify = |disk: &SimDisk| lsfs::verify(&sim_env(disk, 1), Path::new(DIR), |_| {}).unwrap();
             let whole = disk();
             let records = verify(&whole).records;
-            for path in whole.paths().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")) {
+            for path in &segments(&whole) {
                 let bytes = whole.contents(path).unwrap();
                 for at in (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"blkE")) {
                     let damaged = disk();
                     damaged.flip_bit(path, 8 * at as u64).unwrap();
-                    plan(&sim_env(&damaged, 3), DIR, RepairMode::Keep).unwrap().apply().unwrap();
-                    let report = verify(&damaged);
-                    assert_eq!(report.records, records, "{name}, byte {at}");
-                    unmended.extend(report.damage.first().map(|_| (name, appended_bytes, at)));
+                    let before = verify(&damaged).damage;
+                    if before.is_empty() {
+                        continue;
+                    }
+                    let case = (*name, appended_bytes, at);
+                    let planned = plan(&sim_env(&damaged, 3), DIR, RepairMode::Keep).unwrap();
+                    assert_eq!(planned.findings, before, "{case:?}");
+                    planned.apply().unwrap();
+                    let after = verify(&damaged);
+                    assert_eq!((after.records, after.damage), (records, Vec::new()), "{case:?}");
+                    assert!(damaged.contents(path).unwrap() == bytes, "{case:?}");
+                    assert_eq!(segments(&damaged), segments(&whole), "{case:?}");
+                    reported.push(case);
                 }
             }
         }
     }
-    assert_eq!(unmended, []);
+    assert!(reported.contains(&("records-truncated", 0, 3580)), "the known end: {reported:?}");
+    assert!(reported.contains(&("records-reopened", 2000, 1532)), "the last write: {reported:?}");
 }
 
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.
