@@ -122,14 +122,22 @@ pub(super) fn examine(env: &Env, dir: &Path, expected: Expected<'_>) -> Result<E
 /// Number of blocks after a damaged header that are searched for one that verifies.
 const INFER_BLOCKS: usize = 16;
 
-/// The header that a segment must have had, inferred from the first of its blocks that verifies.
+/// Whether the checksums of a block's header and of its last slice are zero, as in a file without checksums.
+fn has_no_checksums(image: &[u8], block: &BlockHeader) -> bool {
+    let used = usize::from(block.used_bytes);
+    image[4..8] == [0; 4] && (used == BLOCK_HEADER_BYTES || image[used - 4..used] == [0; 4])
+}
+
+/// The header that a segment must have had, inferred from the first of its blocks that verifies. If none does, a damaged
+/// one still gives the block size.
 fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHeader>> {
     let Some(stream_id) = expected.stream_id else { return Ok(None) };
     let mut head = AlignedBuf::zeroed((INFER_BLOCKS + 1) * BLOCK_BYTES_MAX);
     let count = unreadable::read_filling(file, &mut head, 0)
         .map_err(|error| Error::io("read", file.path(), error))?;
     let head = &head[..count];
-    for checksum in [Checksum::Crc32c, Checksum::None] {
+    let (crc, none) = (Checksum::Crc32c, Checksum::None);
+    for (checksum, verified_by) in [(crc, crc), (none, none), (crc, none)] {
         for shift in BLOCK_BYTES_MIN.ilog2()..=BLOCK_BYTES_MAX.ilog2() {
             let block_bytes = 1usize << shift;
             for (number, image) in head.chunks_exact(block_bytes).enumerate().take(INFER_BLOCKS + 1).skip(1) {
@@ -137,13 +145,16 @@ fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHe
                 let segment_id = match expected.named {
                     Some((entry, _)) => entry.segment_id,
                     // Without a checksum, any bytes would verify.
-                    None if checksum == Checksum::None => continue,
+                    None if verified_by == none => continue,
                     None => id_in_block,
                 };
-                let Ok(block) = BlockHeader::decode(image, segment_id, number as u32, checksum) else {
+                let Ok(block) = BlockHeader::decode(image, segment_id, number as u32, verified_by) else {
                     continue;
                 };
                 debug_assert!(usize::from(block.used_bytes) >= BLOCK_HEADER_BYTES);
+                if checksum == none && !has_no_checksums(image, &block) {
+                    continue;
+                }
                 return Ok(Some(FileHeader {
                     kind: FileKind::Segment,
                     checksum,

@@ -265,6 +265,34 @@ fn the_repair_mends_each_block_tailer_that_verify_reports() {
     assert!(reported.contains(&("records-reopened", 2000, 1532)), "the last write: {reported:?}");
 }
 
+/// The repair must not take the file for one without checksums, whose damaged records would then be returned.
+#[test]
+fn a_rewritten_file_header_keeps_the_checksum_kind_although_no_block_verifies() {
+    let damage = |name: &str, block_header_bytes: &[usize]| {
+        let place = sound().places.iter().find(|place| sound().directories[place.golden].0 == name).unwrap();
+        let mut bytes = place.bytes.clone();
+        bytes[30] ^= 1;
+        for block in bytes.chunks_mut(512).skip(1).filter(|block| block.starts_with(b"LBLK")) {
+            block_header_bytes.iter().for_each(|at| block[*at] = if *at < 8 { 0 } else { block[*at] ^ 4 });
+        }
+        (place, bytes)
+    };
+    // A bit of the watermark, or the header's checksum as a file without checksums has it.
+    for block_header_bytes in [&[33][..], &[4, 5, 6, 7]] {
+        let (place, mut bytes) = damage("records-truncated", block_header_bytes);
+        bytes[512 + 100] ^= 1;
+        check(place, false, &bytes);
+    }
+
+    let (place, bytes) = damage(WITHOUT_CHECKSUMS, &[]);
+    let (disk, path) = (sound().directories[place.golden].1.on_disk(), Path::new(DIR).join(&place.file));
+    disk.put(&path, &bytes).unwrap();
+    let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
+    planned.apply().unwrap();
+    assert!(planned.lost.is_empty(), "{planned}");
+    assert_eq!(disk.contents(&path).unwrap()[17], place.bytes[17], "the checksum kind");
+}
+
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.
 type Finding = (&'static str, &'static str, Vec<(usize, Vec<u8>)>, usize);
 
