@@ -122,10 +122,20 @@ pub(super) fn examine(env: &Env, dir: &Path, expected: Expected<'_>) -> Result<E
 /// Number of blocks after a damaged header that are searched for one that verifies.
 const INFER_BLOCKS: usize = 16;
 
-/// Whether the checksums of a block's header and of its last slice are zero, as in a file without checksums.
-fn has_no_checksums(image: &[u8], block: &BlockHeader) -> bool {
-    let used = usize::from(block.used_bytes);
-    image[4..8] == [0; 4] && (used == BLOCK_HEADER_BYTES || image[used - 4..used] == [0; 4])
+/// The checksum kind of a file whose first blocks do not verify. Without checksums, their fields are zero but for damage.
+fn infer_checksum(head: &[u8], block_bytes: usize, segment_id: u64) -> Checksum {
+    let (checksum, record_limit_bytes) = (Checksum::None, StreamOptions::RECORD_LIMIT_BYTES_MAX);
+    let reader = BlockReader { segment_id, checksum, block_bytes, record_limit_bytes, is_sparse: false };
+    let mut fields = Vec::new();
+    for (image, number) in head.chunks_exact(block_bytes).zip(0..).skip(1) {
+        let Ok(header) = reader.header(image, number) else { continue };
+        fields.extend_from_slice(&image[4..8]);
+        for slice in reader.slices(image, header).map_while(|slice| slice.ok()) {
+            fields.extend_from_slice(&image[slice.end() - 4..slice.end()]);
+        }
+    }
+    let nonzero = fields.iter().filter(|byte| **byte != 0).count();
+    if 4 * nonzero < fields.len() { Checksum::None } else { Checksum::Crc32c }
 }
 
 /// The header that a segment must have had, inferred from the first of its blocks that verifies. If none does, a damaged
@@ -136,8 +146,7 @@ fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHe
     let count = unreadable::read_filling(file, &mut head, 0)
         .map_err(|error| Error::io("read", file.path(), error))?;
     let head = &head[..count];
-    let (crc, none) = (Checksum::Crc32c, Checksum::None);
-    for (checksum, verified_by) in [(crc, crc), (none, none), (crc, none)] {
+    for verified_by in [Checksum::Crc32c, Checksum::None] {
         for shift in BLOCK_BYTES_MIN.ilog2()..=BLOCK_BYTES_MAX.ilog2() {
             let block_bytes = 1usize << shift;
             for (number, image) in head.chunks_exact(block_bytes).enumerate().take(INFER_BLOCKS + 1).skip(1) {
@@ -145,16 +154,17 @@ fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHe
                 let segment_id = match expected.named {
                     Some((entry, _)) => entry.segment_id,
                     // Without a checksum, any bytes would verify.
-                    None if verified_by == none => continue,
+                    None if verified_by == Checksum::None => continue,
                     None => id_in_block,
                 };
                 let Ok(block) = BlockHeader::decode(image, segment_id, number as u32, verified_by) else {
                     continue;
                 };
                 debug_assert!(usize::from(block.used_bytes) >= BLOCK_HEADER_BYTES);
-                if checksum == none && !has_no_checksums(image, &block) {
-                    continue;
-                }
+                let checksum = match verified_by {
+                    Checksum::None => infer_checksum(head, block_bytes, segment_id),
+                    verified => verified,
+                };
                 return Ok(Some(FileHeader {
                     kind: FileKind::Segment,
                     checksum,
@@ -319,7 +329,9 @@ impl Readable {
             Ok(_) => {}
             Err(_) if unreadable::is_filled(image) => follows_unreadable = true,
             Err(_) => {
-                let hidden = reader.damaged_header(image, number, scan.epoch, next_index);
+                // Without a manifest, only the file header has the epoch of the first block.
+                let epoch = scan.epoch.max(self.header.epoch);
+                let hidden = reader.damaged_header(image, number, epoch, next_index);
                 if let Some((_, end, index)) = hidden {
                     let position = u64::from(number) * self.block_bytes() + end as u64;
                     scan.last_block = number;

@@ -265,32 +265,60 @@ fn the_repair_mends_each_block_tailer_that_verify_reports() {
     assert!(reported.contains(&("records-reopened", 2000, 1532)), "the last write: {reported:?}");
 }
 
-/// The repair must not take the file for one without checksums, whose damaged records would then be returned.
+/// The first segment of a golden directory, and its bytes with a damaged file header.
+fn with_damaged_header(name: &str) -> (&'static Place, Vec<u8>) {
+    let place = sound().places.iter().find(|place| sound().directories[place.golden].0 == name).unwrap();
+    let mut bytes = place.bytes.clone();
+    bytes[30] ^= 1;
+    (place, bytes)
+}
+
+/// Taken for a file without checksums, it would have its damaged records returned.
 #[test]
-fn a_rewritten_file_header_keeps_the_checksum_kind_although_no_block_verifies() {
-    let damage = |name: &str, block_header_bytes: &[usize]| {
-        let place = sound().places.iter().find(|place| sound().directories[place.golden].0 == name).unwrap();
-        let mut bytes = place.bytes.clone();
-        bytes[30] ^= 1;
-        for block in bytes.chunks_mut(512).skip(1).filter(|block| block.starts_with(b"LBLK")) {
-            block_header_bytes.iter().for_each(|at| block[*at] = if *at < 8 { 0 } else { block[*at] ^ 4 });
-        }
-        (place, bytes)
-    };
-    // A bit of the watermark, or the header's checksum as a file without checksums has it.
-    for block_header_bytes in [&[33][..], &[4, 5, 6, 7]] {
-        let (place, mut bytes) = damage("records-truncated", block_header_bytes);
+fn a_rewritten_file_header_keeps_checksums_on_although_no_block_verifies() {
+    // A bit of the watermark, a zero checksum, and both checksums of a block without slices.
+    let damages: [fn(&mut [u8]); 3] = [
+        |block| block[33] ^= 4,
+        |block| block[4..8].fill(0),
+        |block| {
+            block[4..8].fill(0);
+            if block[16] == 2 {
+                block[48..50].copy_from_slice(&50u16.to_le_bytes());
+            }
+        },
+    ];
+    for damage in damages {
+        let (place, mut bytes) = with_damaged_header("records-truncated");
+        bytes.chunks_mut(512).filter(|block| block.starts_with(b"LBLK")).for_each(damage);
         bytes[512 + 100] ^= 1;
         check(place, false, &bytes);
     }
+}
 
-    let (place, bytes) = damage(WITHOUT_CHECKSUMS, &[]);
+#[test]
+fn a_rewritten_file_header_keeps_checksums_off_although_their_fields_are_damaged() {
+    let (place, mut bytes) = with_damaged_header(WITHOUT_CHECKSUMS);
+    bytes.chunks_mut(512).filter(|block| block.starts_with(b"LBLK")).for_each(|block| block[5] ^= 1);
     let (disk, path) = (sound().directories[place.golden].1.on_disk(), Path::new(DIR).join(&place.file));
     disk.put(&path, &bytes).unwrap();
     let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
     planned.apply().unwrap();
     assert!(planned.lost.is_empty(), "{planned}");
     assert_eq!(disk.contents(&path).unwrap()[17], place.bytes[17], "the checksum kind");
+}
+
+#[test]
+fn a_rebuilt_manifest_lists_the_records_behind_the_damaged_header_of_the_first_block() {
+    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
+    let stream = RecordStream::open_in(sim_env(&written, 1), DIR, StreamOptions::default()).unwrap();
+    stream.append(1, b"only").unwrap();
+    stream.close().unwrap();
+    let path = Path::new(DIR).join("00000000000000000000.seg");
+    let mut bytes = written.contents(&path).unwrap();
+    bytes[StreamOptions::default().block_bytes + 33] ^= 4;
+    disk.put(&path, &bytes).unwrap();
+    let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
+    assert_eq!(Vec::from_iter(planned.lost.iter().cloned().flatten()), [0], "{planned}");
 }
 
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.
