@@ -173,7 +173,8 @@ fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHe
                     stream_id,
                     segment_id,
                     base_index: expected.base_index,
-                    epoch: block.epoch,
+                    // The block may be damaged, and no file is newer than the manifest that names it.
+                    epoch: expected.named.map_or(block.epoch, |(_, epoch)| block.epoch.min(epoch)),
                     in_flight_bytes: StreamOptions::default().in_flight_bytes as u32,
                     record_limit_bytes: StreamOptions::RECORD_LIMIT_BYTES_MAX,
                     other_file_bytes: 0,
@@ -330,7 +331,7 @@ impl Readable {
             Err(_) if unreadable::is_filled(image) => follows_unreadable = true,
             Err(_) => {
                 // Without a manifest, only the file header has the epoch of the first block.
-                let epoch = scan.epoch.max(self.header.epoch);
+                let epoch = if scan.epoch == 0 { self.header.epoch } else { scan.epoch };
                 let hidden = reader.damaged_header(image, number, epoch, next_index);
                 if let Some((_, end, index)) = hidden {
                     let position = u64::from(number) * self.block_bytes() + end as u64;

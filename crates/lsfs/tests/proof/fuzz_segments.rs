@@ -308,6 +308,16 @@ fn a_rewritten_file_header_keeps_checksums_off_although_their_fields_are_damaged
 }
 
 #[test]
+fn a_rewritten_file_header_does_not_take_a_damaged_epoch() {
+    let place = sound().places.iter().find(|place| place.file.starts_with("00000000000000000019")).unwrap();
+    let mut bytes = place.bytes[..1024].to_vec();
+    bytes.resize(place.bytes.len(), 0);
+    bytes[30] ^= 1;
+    bytes[512 + 23] = 0xDA;
+    check(place, false, &bytes);
+}
+
+#[test]
 fn a_rebuilt_manifest_lists_the_records_behind_the_damaged_header_of_the_first_block() {
     let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
     let stream = RecordStream::open_in(sim_env(&written, 1), DIR, StreamOptions::default()).unwrap();
