@@ -32,26 +32,26 @@ const RECORDS: [&str; 12] = [
     "records-zstd",
 ];
 /// In this directory, a changed payload cannot be noticed.
-const WITHOUT_CHECKSUMS: &str = "records-without-checksums";
+pub(crate) const WITHOUT_CHECKSUMS: &str = "records-without-checksums";
 
 /// The most records that are read by index.
 const SINGLE_READS: u64 = 40;
 
 /// A segment of a golden directory.
-struct Place {
-    golden: usize,
-    file: String,
-    bytes: Vec<u8>,
+pub(crate) struct Place {
+    pub(crate) golden: usize,
+    pub(crate) file: String,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// The golden directories, and all records that reads of them have ever returned.
-struct Sound {
-    directories: Vec<(&'static str, Golden)>,
-    places: Vec<Place>,
+pub(crate) struct Sound {
+    pub(crate) directories: Vec<(&'static str, Golden)>,
+    pub(crate) places: Vec<Place>,
     records: BTreeMap<u64, Vec<Vec<u8>>>,
 }
 
-fn sound() -> &'static Sound {
+pub(crate) fn sound() -> &'static Sound {
     static SOUND: OnceLock<Sound> = OnceLock::new();
     SOUND.get_or_init(|| {
         let directories = Vec::from(RECORDS.map(|name| (name, Golden::load("v1", name))));
@@ -168,7 +168,7 @@ impl Forged<'_> {
 }
 
 /// Puts the bytes in the place of a segment, and reads, writes and repairs the stream.
-fn check(place: &Place, was_mended: bool, bytes: &[u8]) {
+pub(crate) fn check(place: &Place, was_mended: bool, bytes: &[u8]) {
     let sound = sound();
     let (name, golden) = &sound.directories[place.golden];
     let disk = || {
@@ -209,126 +209,6 @@ fn fuzz_segments() {
     let seed = |(number, place): (usize, &Place)| [&[number as u8, 0], &place.bytes[..]].concat();
     let seeds: Vec<Vec<u8>> = sound().places.iter().enumerate().map(seed).collect();
     fuzz_checksummed(&seeds, mend, target);
-}
-
-/// Also at the end that the manifest knows, and in the last write, which no watermark covers.
-#[test]
-fn the_repair_mends_each_block_tailer_that_verify_reports() {
-    let segments = |disk: &SimDisk| {
-        Vec::from_iter(
-            disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "seg")),
-        )
-    };
-    let mut reported = Vec::new();
-    for (name, golden) in &sound().directories {
-        for appended_bytes in [0, 2000] {
-            let disk = || {
-                let disk = golden.on_disk();
-                if appended_bytes == 0 {
-                    return disk;
-                }
-                let stream = RecordStream::open_in(sim_env(&disk, 1), DIR, StreamOptions::default()).unwrap();
-                stream
-                    .append(
-                        1,
-                        &Vec::from_iter((0..appended_bytes).map(|at: u32| at.pow(2).wrapping_mul(at) as u8)),
-                    )
-                    .unwrap();
-                disk.restart()
-            };
-            let verify = |disk: &SimDisk| lsfs::verify(&sim_env(disk, 1), Path::new(DIR), |_| {}).unwrap();
-            let whole = disk();
-            let records = verify(&whole).records;
-            for path in &segments(&whole) {
-                let bytes = whole.contents(path).unwrap();
-                for at in (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"blkE")) {
-                    let damaged = disk();
-                    damaged.flip_bit(path, 8 * at as u64).unwrap();
-                    let before = verify(&damaged).damage;
-                    if before.is_empty() {
-                        continue;
-                    }
-                    let case = (*name, appended_bytes, at);
-                    let planned = plan(&sim_env(&damaged, 3), DIR, RepairMode::Keep).unwrap();
-                    assert_eq!(planned.findings, before, "{case:?}");
-                    planned.apply().unwrap();
-                    let after = verify(&damaged);
-                    assert_eq!((after.records, after.damage), (records, Vec::new()), "{case:?}");
-                    assert!(damaged.contents(path).unwrap() == bytes, "{case:?}");
-                    assert_eq!(segments(&damaged), segments(&whole), "{case:?}");
-                    reported.push(case);
-                }
-            }
-        }
-    }
-    assert!(reported.contains(&("records-truncated", 0, 3580)), "the known end: {reported:?}");
-    assert!(reported.contains(&("records-reopened", 2000, 1532)), "the last write: {reported:?}");
-}
-
-/// The first segment of a golden directory, and its bytes with a damaged file header.
-fn with_damaged_header(name: &str) -> (&'static Place, Vec<u8>) {
-    let place = sound().places.iter().find(|place| sound().directories[place.golden].0 == name).unwrap();
-    let mut bytes = place.bytes.clone();
-    bytes[30] ^= 1;
-    (place, bytes)
-}
-
-/// Taken for a file without checksums, it would have its damaged records returned.
-#[test]
-fn a_rewritten_file_header_keeps_checksums_on_although_no_block_verifies() {
-    // A bit of the watermark, a zero checksum, and both checksums of a block without slices.
-    let damages: [fn(&mut [u8]); 3] = [
-        |block| block[33] ^= 4,
-        |block| block[4..8].fill(0),
-        |block| {
-            block[4..8].fill(0);
-            if block[16] == 2 {
-                block[48..50].copy_from_slice(&50u16.to_le_bytes());
-            }
-        },
-    ];
-    for damage in damages {
-        let (place, mut bytes) = with_damaged_header("records-truncated");
-        bytes.chunks_mut(512).filter(|block| block.starts_with(b"LBLK")).for_each(damage);
-        bytes[512 + 100] ^= 1;
-        check(place, false, &bytes);
-    }
-}
-
-#[test]
-fn a_rewritten_file_header_keeps_checksums_off_although_their_fields_are_damaged() {
-    let (place, mut bytes) = with_damaged_header(WITHOUT_CHECKSUMS);
-    bytes.chunks_mut(512).filter(|block| block.starts_with(b"LBLK")).for_each(|block| block[5] ^= 1);
-    let (disk, path) = (sound().directories[place.golden].1.on_disk(), Path::new(DIR).join(&place.file));
-    disk.put(&path, &bytes).unwrap();
-    let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
-    planned.apply().unwrap();
-    assert!(planned.lost.is_empty(), "{planned}");
-    assert_eq!(disk.contents(&path).unwrap()[17], place.bytes[17], "the checksum kind");
-}
-
-#[test]
-fn a_rewritten_file_header_does_not_take_a_damaged_epoch() {
-    let place = sound().places.iter().find(|place| place.file.starts_with("00000000000000000019")).unwrap();
-    let mut bytes = place.bytes[..1024].to_vec();
-    bytes.resize(place.bytes.len(), 0);
-    bytes[30] ^= 1;
-    bytes[512 + 23] = 0xDA;
-    check(place, false, &bytes);
-}
-
-#[test]
-fn a_rebuilt_manifest_lists_the_records_behind_the_damaged_header_of_the_first_block() {
-    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
-    let stream = RecordStream::open_in(sim_env(&written, 1), DIR, StreamOptions::default()).unwrap();
-    stream.append(1, b"only").unwrap();
-    stream.close().unwrap();
-    let path = Path::new(DIR).join("00000000000000000000.seg");
-    let mut bytes = written.contents(&path).unwrap();
-    bytes[StreamOptions::default().block_bytes + 33] ^= 4;
-    disk.put(&path, &bytes).unwrap();
-    let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
-    assert_eq!(Vec::from_iter(planned.lost.iter().cloned().flatten()), [0], "{planned}");
 }
 
 /// A directory, one of its segments, the bytes to change with their positions, and the new length of the file.

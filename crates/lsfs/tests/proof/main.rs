@@ -13,6 +13,7 @@ mod golden;
 mod journal;
 mod journal_images;
 mod mutants;
+mod segment_repair;
 mod segment_set_damage;
 mod segment_set_faults;
 mod segment_set_list;
