@@ -15,7 +15,7 @@ use crate::error::{Corruption, Error, Result};
 use crate::final_data::salvage;
 use crate::repair::{RepairMode, RepairPlan, RepairStep};
 use crate::segment_set::options::{PAGE_BYTES, SetOptions};
-use crate::segment_set::recovery::{damage_at_end, decode_list, end_past_damage};
+use crate::segment_set::recovery::{damage_at_end, damage_at_end_in_any_epoch, decode_list, end_past_damage};
 use crate::segment_set::segment::{Segment, SegmentPlace, number_of, read_file_header};
 use crate::segment_set::{LIST_STEM, SegmentSetReader, segment_name};
 use crate::unreadable;
@@ -196,16 +196,18 @@ impl Search<'_> {
             self.needs_list = true;
             (tally, epoch) = end_past_damage(&segment, Tally::of_empty(), 0, entry.tally.end.into())?;
         } else if number == list.active().number {
-            let damage = if is_mended { None } else { damage_at_end(&segment, list)? };
+            let (damage, since) = match is_mended {
+                true => (damage_at_end_in_any_epoch(&segment, list)?, 0),
+                false => (damage_at_end(&segment, list)?, list.epoch.into()),
+            };
             if let Some(Error::Corrupt(damage)) = &damage {
                 self.plan.findings.push((**damage).clone());
             }
             // The epoch in a header that was inferred is not the right one, so no writer continues there.
             self.needs_list |= is_mended || damage.is_some();
-            let since = if is_mended { 0 } else { list.epoch.into() };
             // A torn write leaves a part of a batch, which must not be seen. Damage may have taken the rest of one that
             // was acknowledged.
-            let durable_end = if is_mended || damage.is_some() { u64::MAX } else { 0 };
+            let durable_end = if damage.is_some() { u64::MAX } else { 0 };
             (tally, epoch) = end_past_damage(&segment, tally, since, durable_end)?;
         }
         let entry = ListedSegment { tally, ..*entry };

@@ -235,6 +235,48 @@ fn missing_short_and_headless_segments_cost_their_own_entries() {
 }
 
 #[test]
+fn a_rewritten_file_header_does_not_bring_back_a_part_of_a_torn_batch() {
+    for (opens, closed) in [(0, false), (1, false), (1, true)] {
+        let mut disk = SimDisk::new(25);
+        let mut entries = Entries::default();
+        let set = SegmentSet::open_in(sim_env(&disk, 25), DIR, options()).unwrap();
+        append(&set, &mut entries, 3);
+        let torn = set.append_batch(&[(0, body(1)), (0, body(2))], Durability::Sync).unwrap()[1];
+        disk = disk.restart();
+        disk.flip_bit(&segment(torn.segment), 8 * (torn.end() - 1)).unwrap();
+        for _ in 0..opens {
+            let set = SegmentSet::open_in(sim_env(&disk, 26), DIR, options()).unwrap();
+            if closed {
+                set.close().unwrap();
+            }
+            disk = disk.restart();
+        }
+        disk.flip_bit(&segment(torn.segment), 8 * 45).unwrap();
+        let context = format!("{opens} opens, closed {closed}");
+        assert!(repair(&disk, 27, &context), "{context}");
+        assert_eq!(check(&disk, 28, &entries, |_| false, &context), 0, "{context}");
+    }
+}
+
+#[test]
+fn a_damaged_file_header_hides_no_damage_at_the_end() {
+    let (disk, entries) = appended(26, false);
+    let first = entries.live.iter().rev().map(|(at, _)| *at).nth(2).unwrap();
+    let hit = |at: &Pointer| at.segment == first.segment && at.position >= first.position;
+    // Only the header of the last entry says that those before it were durable.
+    for (at, _) in entries.live.iter().filter(|(at, _)| hit(at)) {
+        disk.flip_bit(&segment(at.segment), 8 * (at.end() - 1)).unwrap();
+    }
+    let findings = || plan(&sim_env(&disk, 27), DIR, RepairMode::Keep).unwrap().findings;
+    let of_entry = findings();
+    assert_eq!(of_entry.len(), 1, "{of_entry:?}");
+    disk.flip_bit(&segment(first.segment), 8 * 45).unwrap();
+    assert_eq!(findings()[1..], of_entry);
+    assert!(repair(&disk, 28, "both"));
+    assert_eq!(check(&disk, 29, &entries, hit, "both"), 3);
+}
+
+#[test]
 fn a_crash_at_any_moment_of_a_repair_costs_nothing() {
     for kind in 0..3u64 {
         let (disk, entries) = appended(30 + kind, false);
