@@ -214,7 +214,7 @@ fn of_manifest(
                 plan.findings.truncate(findings_before);
                 return Ok(None);
             }
-            found.is_blocked = end_is_damaged || rest.has_damaged_slices();
+            found.is_blocked = end_is_damaged || rest.has_damage_beyond_tailers();
             good_end = rest.end.unwrap_or(good_end).max(good_end);
             written.end = written.end.max(file.written(&scan).end);
             let lost_end = rest.lost_end();
@@ -266,12 +266,16 @@ fn of_segments(
     for &(base_index, _) in bases {
         let entry_in_hint = hint.and_then(|manifest| {
             let entry = manifest.segments.iter().find(|entry| entry.base_index == base_index)?;
-            Some((entry, u32::MAX))
+            Some((entry, manifest.epoch))
         });
         let expected = Expected { base_index, stream_id, named: None };
         let mut examined = examine(&plan.env, &plan.dir, expected)?;
         if let (Examined::Unreadable(_), Some(_)) = (&examined, entry_in_hint) {
-            examined = examine(&plan.env, &plan.dir, Expected { named: entry_in_hint, ..expected })?;
+            let with_hint = examine(&plan.env, &plan.dir, Expected { named: entry_in_hint, ..expected })?;
+            // A newer file that is not usable here keeps its finding.
+            if !matches!(with_hint, Examined::Newer) {
+                examined = with_hint;
+            }
         }
         let file = match examined {
             Examined::Readable(file) => file,

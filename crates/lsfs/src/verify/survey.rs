@@ -82,8 +82,8 @@ impl Surveyed {
         self.damage.iter().filter_map(|damage| Some(damage.records.as_ref()?.end)).max().unwrap_or(0)
     }
 
-    /// Whether there is more damage than bad tailers, which can be written again.
-    pub(crate) fn has_damaged_slices(&self) -> bool {
+    /// Bad tailers alone can be written again.
+    pub(crate) fn has_damage_beyond_tailers(&self) -> bool {
         self.damage.len() > self.bad_tailers.len()
     }
 
@@ -234,7 +234,7 @@ impl Walk<'_> {
         if self.expected < durable.index && !(self.blocks.reader.is_sparse && saw_last_block) {
             let position = self.blocks.position_of(records.block());
             self.lose(position, durable.index, "the records are missing".to_string());
-        } else if !self.found.has_damaged_slices() && !self.reaches(&records, durable.position) {
+        } else if !self.found.has_damage_beyond_tailers() && !self.reaches(&records, durable.position) {
             // There is no whole record, but the first part of one was durable.
             let position = self.blocks.position_of(last_block.saturating_add(1));
             self.lose(position, self.expected, "durable blocks are missing".to_string());
