@@ -8,8 +8,7 @@ use std::sync::Arc;
 use crate::block::BlockReader;
 use crate::codec::{
     BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, BLOCK_HEADER_BYTES, BlockHeader, Checksum, Compression, FileHeader,
-    FileHeaderFault, FileKind, FrameLayout, Manifest, SLICE_HEADER_BYTES, SegmentEntry, StreamId,
-    UNREADABLE_REASON,
+    FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
 };
 use crate::directory;
 use crate::env::Env;
@@ -301,13 +300,12 @@ impl Readable {
         Ok((survey(self.blocks(), &stretch, |_| {})?, scan))
     }
 
-    /// Blocks with a lower epoch than one before them are leftovers, and are ignored.
+    /// Blocks with a lower epoch than one before them are leftovers, and are ignored. `epoch` is the manifest's, or 0.
     fn scan_headers(&self, first: u32, epoch: u32, known: Watermark) -> Result<HeaderScan> {
         let mut scan = HeaderScan { durable: known, last_block: first.saturating_sub(1), epoch };
         let reader = self.blocks().reader;
         // The index after the last block with a header that counts.
         let mut next_index = known.index;
-        let mut unverified_bytes = 0;
         let mut follows_unreadable = false;
         self.blocks().each(first, |number, image| match reader.header(image, number) {
             Ok(header) if header.epoch >= scan.epoch => {
@@ -326,53 +324,28 @@ impl Readable {
                     );
                     scan.durable = scan.durable.and(Watermark { position, index });
                 }
-                let last = reader.slices(image, header).map_while(|slice| slice.ok()).last();
-                let verified_bytes = last.as_ref().map_or(BLOCK_HEADER_BYTES, |last| last.end());
-                unverified_bytes = (usize::from(header.used_bytes) - verified_bytes) as u64;
-                next_index = last
-                    .map_or(next_index.max(header.first_index), |last| last.index + u64::from(last.is_last));
+                let last = reader.last_sound_slice(image, header);
+                next_index = last.map_or(next_index, |last| last.index + u64::from(last.is_last));
             }
             Ok(_) => {}
+            Err(_) if unreadable::is_filled(image) => follows_unreadable = true,
             Err(_) => {
-                match self.behind_damaged_header(image, number, scan.epoch, next_index, unverified_bytes) {
-                    Some((epoch, end)) => {
-                        scan.epoch = epoch;
-                        scan.last_block = number;
-                        scan.durable = scan.durable.and(end);
-                        next_index = end.index;
-                        unverified_bytes = end.position.next_multiple_of(self.block_bytes()) - end.position;
-                    }
-                    None => {
-                        follows_unreadable |= unreadable::is_filled(image);
-                        unverified_bytes += self.block_bytes();
-                    }
+                // Slices verify only with the right epoch. Without a manifest, a new one may begin in any block.
+                let stored = u32::from_le_bytes(image[20..24].try_into().expect("four bytes"));
+                let previous = scan.epoch.max(self.header.epoch);
+                let next = (epoch == 0).then(|| previous.saturating_add(1));
+                let hidden = |epoch| Some((epoch, reader.damaged_header(image, number, epoch, next_index)?));
+                let mut epochs = [stored.max(scan.epoch), previous].into_iter().chain(next);
+                if let Some((epoch, (_, end, index))) = epochs.find_map(hidden) {
+                    let position = u64::from(number) * self.block_bytes() + end as u64;
+                    scan.epoch = epoch;
+                    scan.last_block = number;
+                    scan.durable = scan.durable.and(Watermark { position, index });
+                    next_index = index;
                 }
             }
         })?;
         Ok(scan)
-    }
-
-    /// The epoch of a block whose header is damaged, and the end of its slices that verify. The blocks before it have
-    /// `epoch`. Their records end at `next_index`, unless more are in the `unverified_bytes` after those.
-    fn behind_damaged_header(
-        &self,
-        image: &[u8],
-        number: u32,
-        epoch: u32,
-        next_index: u64,
-        unverified_bytes: u64,
-    ) -> Option<(u32, Watermark)> {
-        let stored_epoch = u32::from_le_bytes(image[20..24].try_into().expect("four bytes"));
-        let stored_index = u64::from_le_bytes(image[24..32].try_into().expect("eight bytes"));
-        // No slice's checksum covers the first index, so it counts only if it is possible.
-        let possible = next_index..=next_index.saturating_add(unverified_bytes / SLICE_HEADER_BYTES as u64);
-        let first_index = if possible.contains(&stored_index) { stored_index } else { next_index };
-        // A new epoch may begin here. Slices verify only with the right one.
-        let previous = epoch.max(self.header.epoch);
-        [stored_epoch.max(epoch), previous, previous.saturating_add(1)].into_iter().find_map(|epoch| {
-            let (_, end, index) = self.blocks().reader.damaged_header(image, number, epoch, first_index)?;
-            Some((epoch, Watermark { position: self.blocks().position_of(number) + end as u64, index }))
-        })
     }
 
     /// The bytes of all blocks in use.

@@ -171,6 +171,27 @@ fn damage_in_the_block_before_a_damaged_header_costs_only_its_own_records() {
 }
 
 #[test]
+fn a_damaged_first_index_does_not_cost_the_next_segment() {
+    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
+    let stream = open(&written, 1);
+    stream.append_batch(&[(1, b"first"); 6]).unwrap();
+    stream.close().unwrap();
+    let stream = open(&written, 2);
+    stream.append(1, b"sixth").unwrap();
+    stream.rotate().unwrap();
+    stream.append(1, b"last").unwrap();
+    stream.close().unwrap();
+    for path in [segment(0), segment(7)] {
+        disk.put(&path, &written.contents(&path).unwrap()).unwrap();
+    }
+    for byte in [512 + 150, 2 * 512 + 24] {
+        disk.flip_bit(&segment(0), 8 * byte).unwrap();
+    }
+    plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 4).read(7).unwrap().payload, b"last");
+}
+
+#[test]
 fn a_damaged_epoch_does_not_bring_a_truncated_segment_back() {
     let disk = SimDisk::new(1);
     let stream = open(&disk, 1);
