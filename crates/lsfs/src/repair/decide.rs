@@ -203,10 +203,8 @@ fn of_manifest(
         let mut entry = *entry;
         let mut written = 0..entry.end_position.next_multiple_of(file.block_bytes());
         let mut bad_tailers = surveyed.bad_tailers.clone();
-        // No writer continues in a damaged block.
-        let last_block = written.end.saturating_sub(file.block_bytes());
-        let end_is_damaged = good_end.0 < entry.end_position.max(start.0)
-            || surveyed.damage.iter().any(|damage| damage.position >= last_block);
+        let end_is_damaged =
+            good_end.0 < entry.end_position.max(start.0) || ends_in_damaged_block(&file, &entry, &surveyed);
         add_findings(plan, &mut found, surveyed);
         if is_active {
             let (rest, scan) = file.after_known_end(Some((&entry, manifest.epoch)))?;
@@ -234,6 +232,13 @@ fn of_manifest(
         found.pieces.push(Piece { entry, file: Some(file), good_end, written, bad_tailers });
     }
     Ok(Some(found))
+}
+
+/// No writer continues in a damaged block.
+fn ends_in_damaged_block(file: &Readable, entry: &SegmentEntry, surveyed: &Surveyed) -> bool {
+    let last_block =
+        entry.end_position.next_multiple_of(file.block_bytes()).saturating_sub(file.block_bytes());
+    surveyed.damage.iter().any(|damage| damage.position >= last_block)
 }
 
 /// Only an active segment knows where it ends, so its loss has no range that a manifest could name.
@@ -330,9 +335,11 @@ fn of_segments(
     let last = pieces.len() - 1;
     for (at, (mut piece, surveyed, _)) in pieces.into_iter().enumerate() {
         piece.bad_tailers.clone_from(&surveyed.bad_tailers);
+        let takes_no_more =
+            |file: &Readable| file.header.is_sparse || ends_in_damaged_block(file, &piece.entry, &surveyed);
+        found.is_blocked = at == last
+            && (piece.file.as_ref().is_some_and(takes_no_more) || piece.good_end.1 < piece.entry.next_index);
         add_findings(plan, &mut found, surveyed);
-        let is_sparse = piece.file.as_ref().is_some_and(|file| file.header.is_sparse);
-        found.is_blocked = at == last && (is_sparse || piece.good_end.1 < piece.entry.next_index);
         found.pieces.push(piece);
     }
     Ok(found)

@@ -1,14 +1,15 @@
 //! Examining segment files: whether each can be read, and which of its records verify.
 
 use std::io;
+use std::iter::once;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::block::BlockReader;
 use crate::codec::{
-    BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, BLOCK_HEADER_BYTES, BlockHeader, Checksum, Compression, FileHeader,
-    FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
+    BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, BLOCK_HEADER_BYTES, BlockFault, BlockHeader, Checksum, Compression,
+    FileHeader, FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
 };
 use crate::directory;
 use crate::env::Env;
@@ -187,13 +188,25 @@ fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHe
     Ok(None)
 }
 
+/// How many later epochs are tried for a block with a damaged header. Each open and each truncation takes one.
+const EPOCHS_AHEAD: u32 = 1024;
+
 /// What the block headers of a segment say about its end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeaderScan {
-    /// The highest watermark.
+    /// The highest watermark of the last epoch.
     durable: Watermark,
     last_block: u32,
     pub(super) epoch: u32,
+}
+
+impl HeaderScan {
+    fn add_block(&mut self, number: u32, epoch: u32, durable: Watermark) {
+        assert!(epoch >= self.epoch, "a leftover block");
+        // A truncation begins an epoch, and earlier watermarks may count the records that it removed.
+        self.durable = if epoch > self.epoch { durable } else { self.durable.and(durable) };
+        (self.last_block, self.epoch) = (number, epoch);
+    }
 }
 
 /// Whether the name is that of a rewritten segment.
@@ -309,9 +322,7 @@ impl Readable {
         let mut follows_unreadable = false;
         self.blocks().each(first, |number, image| match reader.header(image, number) {
             Ok(header) if header.epoch >= scan.epoch => {
-                scan.epoch = header.epoch;
-                scan.last_block = number;
-                scan.durable = scan.durable.and(Watermark::of(&header));
+                scan.add_block(number, header.epoch, known.and(Watermark::of(&header)));
                 if std::mem::take(&mut follows_unreadable) {
                     // The blocks before this one are damaged and not torn, so the records from here on are kept.
                     let continues = reader
@@ -329,18 +340,19 @@ impl Readable {
             }
             Ok(_) => {}
             Err(_) if unreadable::is_filled(image) => follows_unreadable = true,
-            Err(_) => {
+            Err(fault) => {
                 // Slices verify only with the right epoch. Without a manifest, a new one may begin in any block.
+                let has_slices =
+                    image[BLOCK_HEADER_BYTES] != 0 && !matches!(fault, BlockFault::Segment { .. });
+                let ahead = if epoch == 0 && has_slices { EPOCHS_AHEAD } else { 0 };
                 let stored = u32::from_le_bytes(image[20..24].try_into().expect("four bytes"));
                 let previous = scan.epoch.max(self.header.epoch);
-                let next = (epoch == 0).then(|| previous.saturating_add(1));
                 let hidden = |epoch| Some((epoch, reader.damaged_header(image, number, epoch, next_index)?));
-                let mut epochs = [stored.max(scan.epoch), previous].into_iter().chain(next);
+                let mut epochs =
+                    once(stored.max(scan.epoch)).chain(previous..=previous.saturating_add(ahead));
                 if let Some((epoch, (_, end, index))) = epochs.find_map(hidden) {
                     let position = u64::from(number) * self.block_bytes() + end as u64;
-                    scan.epoch = epoch;
-                    scan.last_block = number;
-                    scan.durable = scan.durable.and(Watermark { position, index });
+                    scan.add_block(number, epoch, known.and(Watermark { position, index }));
                     next_index = index;
                 }
             }

@@ -12,6 +12,7 @@ mod fuzz_segments;
 mod golden;
 mod journal;
 mod journal_images;
+mod manifest_rebuild;
 mod mutants;
 mod segment_repair;
 mod segment_set_damage;
