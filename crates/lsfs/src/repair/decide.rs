@@ -147,8 +147,31 @@ fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Mani
         }
         Err(error) => return Err(error),
     };
-    let was_lost = left.watermark > state.version + 1;
+    let was_lost =
+        left.watermark > state.version + 1 || (!left.damage.is_empty() && is_outdated(plan, &manifest)?);
     Ok((!was_lost).then_some(manifest))
+}
+
+/// Whether the segments show a later change: a block of a later epoch, records after the active segment, or a new file in
+/// the place of a missing one.
+fn is_outdated(plan: &RepairPlan, manifest: &Manifest) -> Result<bool> {
+    let (mut named_files, mut has_new_file) = (0, false);
+    for (base_index, _) in bases(plan)? {
+        let expected = Expected { base_index, stream_id: Some(manifest.stream_id), named: None };
+        let Examined::Readable(file) = examine(&plan.env, &plan.dir, expected)? else { continue };
+        if manifest.segments.iter().any(|entry| entry.segment_id == file.header.segment_id) {
+            if file.last_epoch()?.is_some_and(|epoch| epoch > manifest.epoch) {
+                return Ok(true);
+            }
+            named_files += 1;
+        } else if file.header.epoch >= manifest.epoch {
+            if base_index > manifest.active().base_index && file.last_epoch()?.is_some() {
+                return Ok(true);
+            }
+            has_new_file = true;
+        }
+    }
+    Ok(has_new_file && named_files < manifest.segments.len())
 }
 
 /// The stream, as its manifest describes it. `None` if a segment shows that a later manifest was lost.
@@ -268,6 +291,7 @@ fn of_segments(
     };
     let mut epoch = hint.map_or(0, |manifest| manifest.epoch);
     let mut pieces: Vec<(Piece, Surveyed, u32)> = Vec::new();
+    let mut first_epoch = 0;
     for &(base_index, _) in bases {
         let entry_in_hint = hint.and_then(|manifest| {
             let entry = manifest.segments.iter().find(|entry| entry.base_index == base_index)?;
@@ -304,6 +328,9 @@ fn of_segments(
             end_position: good_end.0,
         };
         epoch = epoch.max(scan.epoch).max(file.header.epoch);
+        if pieces.is_empty() {
+            first_epoch = scan.first_epoch.unwrap_or(0);
+        }
         let written = file.written(&scan);
         let bad_tailers = Vec::new();
         let piece = Piece { entry, file: Some(file), good_end, written, bad_tailers };
@@ -314,12 +341,12 @@ fn of_segments(
         return Err(Error::corrupt(&plan.dir.join(format!("{MANIFEST_STEM}.a")), 0, None, reason));
     };
     let first_base = pieces[0].0.entry.base_index;
-    // Only the manifest knows of a purge that ended inside a segment.
+    // Only the manifest knows of a purge that ended inside a segment. A later reset writes that segment again.
     let purged = hint.filter(|manifest| {
         let is_there = |entry: &SegmentEntry| {
             pieces.iter().any(|(piece, _, _)| piece.entry.segment_id == entry.segment_id)
         };
-        manifest.segments.iter().any(is_there)
+        manifest.segments.iter().any(is_there) && first_epoch <= manifest.epoch
     });
     let mut found = Found {
         stream_id,
@@ -335,10 +362,14 @@ fn of_segments(
     let last = pieces.len() - 1;
     for (at, (mut piece, surveyed, _)) in pieces.into_iter().enumerate() {
         piece.bad_tailers.clone_from(&surveyed.bad_tailers);
-        let takes_no_more =
-            |file: &Readable| file.header.is_sparse || ends_in_damaged_block(file, &piece.entry, &surveyed);
-        found.is_blocked = at == last
-            && (piece.file.as_ref().is_some_and(takes_no_more) || piece.good_end.1 < piece.entry.next_index);
+        let is_sparse = piece.file.as_ref().is_some_and(|file| file.header.is_sparse);
+        if is_sparse && surveyed.lost_end() > piece.good_end.1 {
+            // Without the damage at its end, the lost records would count as left out.
+            piece.entry.end_position = piece.written.end;
+        }
+        let end_is_damaged = piece.good_end.1 < piece.entry.next_index
+            || piece.file.as_ref().is_some_and(|file| ends_in_damaged_block(file, &piece.entry, &surveyed));
+        found.is_blocked = at == last && (is_sparse || end_is_damaged);
         add_findings(plan, &mut found, surveyed);
         found.pieces.push(piece);
     }

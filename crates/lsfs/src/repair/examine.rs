@@ -197,7 +197,9 @@ pub(super) struct HeaderScan {
     /// The highest watermark of the last epoch.
     durable: Watermark,
     last_block: u32,
+    /// The epoch of the last block, and that of the first.
     pub(super) epoch: u32,
+    pub(super) first_epoch: Option<u32>,
 }
 
 impl HeaderScan {
@@ -206,6 +208,7 @@ impl HeaderScan {
         // A truncation begins an epoch, and earlier watermarks may count the records that it removed.
         self.durable = if epoch > self.epoch { durable } else { self.durable.and(durable) };
         (self.last_block, self.epoch) = (number, epoch);
+        self.first_epoch.get_or_insert(epoch);
     }
 }
 
@@ -291,15 +294,23 @@ impl Readable {
         let epoch = known.map_or(0, |(_, epoch)| epoch);
         let known_block = (end.saturating_sub(1) / self.block_bytes()) as u32;
         let mut first = (known_block + 1, 0);
+        let mut known_end = Watermark { position: end, index: next_index };
         if known_block > 0 && !end.is_multiple_of(self.block_bytes()) {
             let mut image = AlignedBuf::zeroed(self.header.block_bytes as usize);
             self.blocks().read(known_block, &mut image)?;
-            if self.blocks().reader.header(&image, known_block).is_ok_and(|header| header.epoch >= epoch) {
-                // The block with the known end got more records in the same epoch.
-                first = (known_block, (end % self.block_bytes()) as usize);
+            let (reader, offset) = (self.blocks().reader, (end % self.block_bytes()) as usize);
+            let hidden = |image: &[u8]| reader.damaged_header(image, known_block, epoch, 0);
+            // The block with the known end may have got more records in the same epoch.
+            if reader.header(&image, known_block).is_ok_and(|header| header.epoch >= epoch) {
+                first = (known_block, offset);
+            } else if let Some((_, used, all)) = hidden(&image)
+                && let Some((_, _, before)) = hidden(&image[..offset])
+                && used > offset
+            {
+                known_end.position += (used - offset) as u64;
+                known_end.index = next_index.saturating_add(all.saturating_sub(before));
             }
         }
-        let known_end = Watermark { position: end, index: next_index };
         let scan = self.scan_headers(first.0, epoch, known_end)?;
         let stretch = Stretch {
             start: first,
@@ -313,9 +324,17 @@ impl Readable {
         Ok((survey(self.blocks(), &stretch, |_| {})?, scan))
     }
 
+    /// The highest epoch of any block, if it has one.
+    pub(super) fn last_epoch(&self) -> Result<Option<u32>> {
+        let start = Watermark { position: self.block_bytes(), index: self.header.base_index };
+        let scan = self.scan_headers(1, 0, start)?;
+        Ok((scan.last_block > 0).then_some(scan.epoch))
+    }
+
     /// Blocks with a lower epoch than one before them are leftovers, and are ignored. `epoch` is the manifest's, or 0.
     fn scan_headers(&self, first: u32, epoch: u32, known: Watermark) -> Result<HeaderScan> {
-        let mut scan = HeaderScan { durable: known, last_block: first.saturating_sub(1), epoch };
+        let mut scan =
+            HeaderScan { durable: known, last_block: first.saturating_sub(1), epoch, first_epoch: None };
         let reader = self.blocks().reader;
         // The index after the last block with a header that counts.
         let mut next_index = known.index;

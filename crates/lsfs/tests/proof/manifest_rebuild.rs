@@ -1,6 +1,8 @@
 //! The repair of streams with random histories, in which it must tell live records from truncated ones.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
 
 use lsfs::codec::BLOCK_HEADER_BYTES;
 use lsfs::io::{CrashStyle, SimDisk};
@@ -10,53 +12,67 @@ use lsfs_proof::{Choices, setting, sim_env};
 
 use crate::golden::DIR;
 
+const MANIFESTS: [&str; 2] = ["manifest.a", "manifest.b"];
+
 fn open(disk: &SimDisk, seed: u64) -> RecordStream {
     let options = StreamOptions { block_bytes: 512, segment_bytes: 16 << 10, ..StreamOptions::default() };
     RecordStream::open_in(sim_env(disk, seed), DIR, options).unwrap()
 }
 
-/// The segment files of a stream whose last call was an append, and its records.
+fn copy_of(disk: &SimDisk) -> SimDisk {
+    disk.power_fail(CrashStyle::EverythingUnsynced, 0)
+}
+
+fn lose(disk: &SimDisk, manifests: &[&str]) {
+    for name in manifests {
+        disk.put(&Path::new(DIR).join(name), &[]).unwrap();
+    }
+}
+
+/// A stream whose last call was an append.
 struct History {
-    segments: Vec<(PathBuf, Vec<u8>)>,
-    records: Vec<Vec<u8>>,
-    /// All files before the stream was closed.
     killed: SimDisk,
+    closed: SimDisk,
+    indexes: Range<u64>,
+    records: BTreeMap<u64, Vec<u8>>,
 }
 
 impl History {
     fn random(choices: &mut Choices) -> History {
         let disk = SimDisk::new(1);
-        let (mut stream, mut records) = (open(&disk, 0), Vec::new());
-        for step in (0..2 + choices.below(24)).rev() {
-            match if step == 0 { u64::MAX } else { choices.below(10) } {
-                0 => stream.rotate().unwrap(),
-                1 => {
+        let (mut stream, mut records) = (open(&disk, 0), BTreeMap::new());
+        for step in (0..2 + choices.below(30)).rev() {
+            let held = records.keys().nth(choices.below(records.len() as u64 + 1) as usize).copied();
+            match (if step == 0 { u64::MAX } else { choices.below(24) }, held) {
+                (0..=2, _) => stream.rotate().unwrap(),
+                (3..=5, _) => {
                     stream.close().unwrap();
                     stream = open(&disk, step);
                 }
-                2 | 3 if !records.is_empty() => {
-                    records.truncate(1 + choices.below(records.len() as u64) as usize);
-                    stream.truncate_after(records.len() as u64 - 1).unwrap();
+                (6..=8, Some(index)) => stream.truncate_after(index).unwrap(),
+                (9, Some(index)) => stream.purge_before(index).unwrap(),
+                (10, _) => stream.reset_to(choices.below(stream.next_index() + 2)).unwrap(),
+                (11, _) if stream.segments().len() > 1 => {
+                    let segments = stream.segments();
+                    let last = choices.below(segments.len() as u64 - 1) as usize;
+                    let run = segments[choices.below(last as u64 + 1) as usize].base_index
+                        ..segments[last].next_index;
+                    records.retain(|index, _| !run.contains(index) || choices.below(3) > 0);
+                    let kept =
+                        Vec::from_iter(records.range(run.clone()).map(|(index, _)| stream.read(*index)));
+                    stream.replace_sealed(run, &mut kept.into_iter()).unwrap();
                 }
                 _ => {
                     let bytes = [8, 30, 200, 700][choices.below(4) as usize];
                     let payload = Vec::from_iter((0..bytes).map(|_| choices.next() as u8));
-                    stream.append(1, &payload).unwrap();
-                    records.push(payload);
+                    records.insert(stream.append(1, &payload).unwrap(), payload);
                 }
             }
+            records.retain(|index, _| (stream.first_index()..stream.next_index()).contains(index));
         }
-        let killed = disk.power_fail(CrashStyle::EverythingUnsynced, 0);
+        let (killed, indexes) = (copy_of(&disk), stream.first_index()..stream.next_index());
         stream.close().unwrap();
-        let paths = disk.paths().into_iter().filter(|path| path.extension().is_some_and(|end| end == "seg"));
-        let segments = paths.map(|path| (path.clone(), disk.contents(&path).unwrap())).collect();
-        History { segments, records, killed }
-    }
-
-    fn without_manifest(&self) -> SimDisk {
-        let disk = SimDisk::new(2);
-        self.segments.iter().for_each(|(path, bytes)| disk.put(path, bytes).unwrap());
-        disk
+        History { killed, closed: disk, indexes, records }
     }
 
     /// Repairs the stream. Each record that is not listed as lost must have its payload.
@@ -68,11 +84,11 @@ impl History {
         let again = plan(&sim_env(disk, 101), DIR, RepairMode::Keep).unwrap();
         assert!(again.steps.is_empty(), "{case}: {planned}a second repair finds more:\n{again}");
         let stream = open(disk, 102);
-        for (payload, index) in self.records.iter().zip(0..) {
+        for (&index, payload) in &self.records {
             match stream.read(index) {
                 Ok(record) => assert!(record.payload == *payload, "{case}: record {index}\n{planned}"),
                 // No watermark says that the last write was durable.
-                Err(_) if index + 1 == self.records.len() as u64 => {}
+                Err(_) if index + 1 == self.indexes.end => {}
                 Err(error) => assert!(
                     planned.lost.iter().any(|lost| lost.contains(&index)),
                     "{case}: {error}\n{planned}"
@@ -84,29 +100,77 @@ impl History {
 }
 
 #[test]
-fn a_lost_manifest_costs_no_record() {
-    for seed in 0..setting("LSFS_REBUILD_SEEDS", 200) {
+fn lost_manifests_cost_no_record() {
+    for seed in 0..setting("LSFS_REBUILD_SEEDS", 100) {
         let history = History::random(&mut Choices::new(seed));
-        let planned = history.repair(&history.without_manifest(), &format!("seed {seed}"));
-        assert!(planned.lost.is_empty(), "seed {seed}: {planned}");
-        assert_eq!(planned.records, Some(0..history.records.len() as u64), "seed {seed}: {planned}");
+        for manifests in [&MANIFESTS[..1], &MANIFESTS[1..], &MANIFESTS] {
+            let disk = copy_of([&history.killed, &history.closed][seed as usize % 2]);
+            lose(&disk, manifests);
+            let case = format!("seed {seed}, without {manifests:?}");
+            let planned = history.repair(&disk, &case);
+            // A purge may be undone.
+            let Range { start, end } = history.indexes;
+            assert!(planned.lost.iter().all(|lost| lost.end <= start), "{case}: {planned}");
+            let records = planned.records.clone().unwrap();
+            assert!(records.start <= start && records.end == end, "{case}: {planned}");
+        }
     }
 }
 
 #[test]
-fn a_damaged_block_costs_only_listed_records_with_or_without_a_manifest() {
-    for seed in 0..setting("LSFS_REBUILD_SEEDS", 200) {
+fn a_damaged_block_costs_only_listed_records_with_or_without_manifests() {
+    for seed in 0..setting("LSFS_REBUILD_SEEDS", 100) {
         let mut choices = Choices::new(seed);
         let history = History::random(&mut choices);
-        let (path, bytes) = &history.segments[choices.below(history.segments.len() as u64) as usize];
+        let mut paths = history.killed.paths();
+        paths.retain(|path| path.extension().is_some_and(|end| end == "seg"));
+        let path = &paths[choices.below(paths.len() as u64) as usize];
+        let bytes = history.killed.contents(path).unwrap();
         let blocks = bytes.chunks(512).filter(|block| block.starts_with(b"LBLK")).count() as u64;
-        let part = [BLOCK_HEADER_BYTES as u64, 512][choices.below(2) as usize];
-        let bit = 8 * 512 * (1 + choices.below(blocks.max(1))) + choices.below(8 * part);
-        for (state, disk) in
-            [("without a manifest", &history.without_manifest()), ("killed", &history.killed)]
-        {
-            disk.flip_bit(path, bit).unwrap();
-            history.repair(disk, &format!("seed {seed}, {state}, bit {bit} of {}", path.display()));
+        if blocks == 0 {
+            continue;
         }
+        let part = [BLOCK_HEADER_BYTES as u64, 512][choices.below(2) as usize];
+        let bit = 8 * 512 * (1 + choices.below(blocks)) + choices.below(8 * part);
+        for manifests in [&[], &MANIFESTS[..1], &MANIFESTS[1..], &MANIFESTS] {
+            let disk = copy_of(&history.killed);
+            lose(&disk, manifests);
+            disk.flip_bit(path, bit).unwrap();
+            history.repair(
+                &disk,
+                &format!("seed {seed}, without {manifests:?}, bit {bit} of {}", path.display()),
+            );
+        }
+    }
+}
+
+#[test]
+fn a_watermark_from_before_a_truncation_does_not_cost_the_next_segment() {
+    let disk = SimDisk::new(1);
+    let stream = open(&disk, 1);
+    (0..6).for_each(|index| assert_eq!(stream.append(1, b"old").unwrap(), index));
+    stream.truncate_after(1).unwrap();
+    stream.append(1, b"new").unwrap();
+    stream.rotate().unwrap();
+    stream.append(1, b"last").unwrap();
+    stream.close().unwrap();
+    lose(&disk, &MANIFESTS);
+    plan(&sim_env(&disk, 2), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 3).read(3).unwrap().payload, b"last");
+}
+
+#[test]
+fn a_damaged_block_header_does_not_hide_a_segment_from_an_outdated_manifest() {
+    for manifest in MANIFESTS {
+        let disk = SimDisk::new(1);
+        open(&disk, 1).close().unwrap();
+        let stream = open(&disk, 2);
+        stream.reset_to(7).unwrap();
+        stream.append(1, b"hidden").unwrap();
+        stream.close().unwrap();
+        lose(&disk, &[manifest]);
+        disk.flip_bit(&Path::new(DIR).join("00000000000000000007.seg"), 8 * 512).unwrap();
+        let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
+        assert!(planned.lost.iter().any(|lost| lost.contains(&7)), "without {manifest}: {planned}");
     }
 }
