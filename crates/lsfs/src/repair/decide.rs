@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::codec::{FileHeader, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId};
+use crate::codec::{Checksum, FileHeader, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId};
 use crate::directory;
 use crate::directory::read_mark;
 use crate::error::{Corruption, Error, Result};
@@ -152,26 +152,45 @@ fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Mani
     Ok((!was_lost).then_some(manifest))
 }
 
-/// Whether the segments show a later change: a block of a later epoch, records after the active segment, or a new file in
-/// the place of a missing one.
+/// Whether the segments show a later change: a block of a later epoch, records after the active segment, or a new file
+/// while a named one is missing.
 fn is_outdated(plan: &RepairPlan, manifest: &Manifest) -> Result<bool> {
-    let (mut named_files, mut has_new_file) = (0, false);
-    for (base_index, _) in bases(plan)? {
-        let expected = Expected { base_index, stream_id: Some(manifest.stream_id), named: None };
-        let Examined::Readable(file) = examine(&plan.env, &plan.dir, expected)? else { continue };
-        if manifest.segments.iter().any(|entry| entry.segment_id == file.header.segment_id) {
-            if file.last_epoch()?.is_some_and(|epoch| epoch > manifest.epoch) {
-                return Ok(true);
+    let examine = |base_index, named| {
+        examine(&plan.env, &plan.dir, Expected { base_index, stream_id: Some(manifest.stream_id), named })
+    };
+    let mut is_any_missing = false;
+    for entry in &manifest.segments {
+        match examine(entry.base_index, Some((entry, manifest.epoch)))? {
+            Examined::Newer => return Ok(true),
+            // Without checksums, a later epoch may be damage.
+            Examined::Readable(file) if file.header.checksum == Checksum::None => {}
+            Examined::Readable(file) if file.last_epoch()? > Some(manifest.epoch) => return Ok(true),
+            Examined::Readable(_) => {}
+            Examined::Unreadable(_) => {
+                let start = entry.base_index.max(manifest.first_index);
+                let covers = |lost: &Range<u64>| lost.start <= start && entry.next_index <= lost.end;
+                is_any_missing |= !manifest.lost.iter().any(covers);
             }
-            named_files += 1;
-        } else if file.header.epoch >= manifest.epoch {
-            if base_index > manifest.active().base_index && file.last_epoch()?.is_some() {
-                return Ok(true);
-            }
-            has_new_file = true;
         }
     }
-    Ok(has_new_file && named_files < manifest.segments.len())
+    for (base_index, _) in bases(plan)? {
+        let Examined::Readable(file) = examine(base_index, None)? else { continue };
+        let FileHeader { segment_id, epoch, is_sparse, .. } = file.header;
+        if epoch < manifest.epoch || manifest.segments.iter().any(|entry| entry.segment_id == segment_id) {
+            continue;
+        }
+        // A crash may leave an empty segment, or a part of a rewritten one, that no manifest has named.
+        let is_later = match is_sparse {
+            true => is_any_missing,
+            false => {
+                (is_any_missing || base_index > manifest.active().base_index) && file.last_epoch()?.is_some()
+            }
+        };
+        if is_later {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The stream, as its manifest describes it. `None` if a segment shows that a later manifest was lost.
@@ -328,7 +347,7 @@ fn of_segments(
             end_position: good_end.0,
         };
         epoch = epoch.max(scan.epoch).max(file.header.epoch);
-        if pieces.is_empty() {
+        if pieces.is_empty() && !file.header.is_sparse {
             first_epoch = scan.first_epoch.unwrap_or(0);
         }
         let written = file.written(&scan);
