@@ -152,39 +152,25 @@ fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Mani
     Ok((!was_lost).then_some(manifest))
 }
 
-/// Whether the segments show a later change: a block of a later epoch, records after the active segment, or a new file
-/// while a named one is missing.
+/// Whether the segments show a change after this manifest. What a crash leaves of an unfinished change does not count.
 fn is_outdated(plan: &RepairPlan, manifest: &Manifest) -> Result<bool> {
-    let examine = |base_index, named| {
-        examine(&plan.env, &plan.dir, Expected { base_index, stream_id: Some(manifest.stream_id), named })
-    };
-    let mut is_any_missing = false;
-    for entry in &manifest.segments {
-        match examine(entry.base_index, Some((entry, manifest.epoch)))? {
-            Examined::Newer => return Ok(true),
-            // Without checksums, a later epoch may be damage.
-            Examined::Readable(file) if file.header.checksum == Checksum::None => {}
-            Examined::Readable(file) if file.last_epoch()? > Some(manifest.epoch) => return Ok(true),
-            Examined::Readable(_) => {}
-            Examined::Unreadable(_) => {
-                let start = entry.base_index.max(manifest.first_index);
-                let covers = |lost: &Range<u64>| lost.start <= start && entry.next_index <= lost.end;
-                is_any_missing |= !manifest.lost.iter().any(covers);
-            }
-        }
-    }
     for (base_index, _) in bases(plan)? {
-        let Examined::Readable(file) = examine(base_index, None)? else { continue };
-        let FileHeader { segment_id, epoch, is_sparse, .. } = file.header;
-        if epoch < manifest.epoch || manifest.segments.iter().any(|entry| entry.segment_id == segment_id) {
-            continue;
-        }
-        // A crash may leave an empty segment, or a part of a rewritten one, that no manifest has named.
-        let is_later = match is_sparse {
-            true => is_any_missing,
-            false => {
-                (is_any_missing || base_index > manifest.active().base_index) && file.last_epoch()?.is_some()
-            }
+        let expected = Expected { base_index, stream_id: Some(manifest.stream_id), named: None };
+        let Examined::Readable(file) = examine(&plan.env, &plan.dir, expected)? else { continue };
+        let FileHeader { epoch, is_sparse, checksum, .. } = file.header;
+        let follows_active = base_index > manifest.active().base_index && epoch >= manifest.epoch;
+        let is_later = if !is_sparse {
+            // Without checksums, a later epoch in a block may be damage.
+            let has_later_block = |last| last > manifest.epoch && checksum != Checksum::None;
+            file.last_epoch()?
+                .is_some_and(|last| follows_active || epoch > manifest.epoch || has_later_block(last))
+        } else if epoch == manifest.epoch && !follows_active {
+            // The rewrite was finished if the file that it replaces is gone.
+            let entry = manifest.segments.iter().find(|entry| entry.base_index == base_index);
+            let named = entry.map(|entry| (entry, manifest.epoch));
+            !matches!(examine(&plan.env, &plan.dir, Expected { named, ..expected })?, Examined::Readable(_))
+        } else {
+            epoch >= manifest.epoch
         };
         if is_later {
             return Ok(true);
@@ -318,10 +304,13 @@ fn of_segments(
         });
         let expected = Expected { base_index, stream_id, named: None };
         let mut examined = examine(&plan.env, &plan.dir, expected)?;
-        if let (Examined::Unreadable(_), Some(_)) = (&examined, entry_in_hint) {
+        // Of two rewritten files, the one that the hint names is known to be complete.
+        let is_plain = matches!(&examined, Examined::Readable(file) if !file.header.is_sparse);
+        if entry_in_hint.is_some() && !is_plain {
             let with_hint = examine(&plan.env, &plan.dir, Expected { named: entry_in_hint, ..expected })?;
-            // A newer file that is not usable here keeps its finding.
-            if !matches!(with_hint, Examined::Newer) {
+            if let (_, Examined::Readable(_)) | (Examined::Unreadable(_), Examined::Unreadable(_)) =
+                (&examined, &with_hint)
+            {
                 examined = with_hint;
             }
         }

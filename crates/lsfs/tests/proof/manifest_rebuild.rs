@@ -176,23 +176,28 @@ fn a_damaged_block_header_does_not_hide_a_segment_from_an_outdated_manifest() {
 }
 
 #[test]
-fn a_crash_in_a_second_rewrite_does_not_outdate_the_latest_manifest() {
+fn a_crash_in_a_second_rewrite_and_a_lost_manifest_file_cost_no_record() {
     // The ids decide which of the two rewritten files is listed first.
     for seed in 0..8 {
         let disk = SimDisk::new(1);
-        open(&disk, 100).close().unwrap();
         let stream = open(&disk, seed);
         stream.append_batch(&[(1, b"kept"); 4]).unwrap();
         stream.rotate().unwrap();
-        let records = || Vec::from_iter((0..4).map(|index| stream.read(index))).into_iter();
+        let kept = Vec::from_iter((0..4).map(|index| stream.read(index).unwrap()));
+        let records = || kept.iter().cloned().map(Ok);
         stream.replace_sealed(0..4, &mut records()).unwrap();
+        stream.close().unwrap();
+        let stream = open(&disk, 100);
         let mut crashed = None;
         let mut crash = records().inspect(|_| crashed = Some(copy_of(&disk)));
         stream.replace_sealed(0..4, &mut crash).unwrap();
         let disk = crashed.unwrap();
         assert_eq!(disk.paths().iter().filter(|path| path.to_str().unwrap().contains("0-")).count(), 2);
-        lose(&disk, &["manifest.a"]);
-        plan(&sim_env(&disk, 101), DIR, RepairMode::Keep).unwrap().apply().unwrap();
-        assert_eq!(open(&disk, 102).read(3).unwrap().payload, b"kept", "seed {seed}");
+        for manifest in MANIFESTS {
+            let disk = copy_of(&disk);
+            lose(&disk, &[manifest]);
+            plan(&sim_env(&disk, 101), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+            assert_eq!(open(&disk, 102).read(3).unwrap().payload, b"kept", "seed {seed}, without {manifest}");
+        }
     }
 }
