@@ -7,7 +7,7 @@ use std::path::Path;
 use lsfs::codec::BLOCK_HEADER_BYTES;
 use lsfs::io::{CrashStyle, SimDisk};
 use lsfs::repair::{RepairMode, RepairPlan, plan};
-use lsfs::{RecordStream, StreamOptions};
+use lsfs::{Reader, RecordStream, StreamOptions};
 use lsfs_proof::{Choices, setting, sim_env};
 
 use crate::golden::DIR;
@@ -200,4 +200,22 @@ fn a_crash_in_a_second_rewrite_and_a_lost_manifest_file_cost_no_record() {
             assert_eq!(open(&disk, 102).read(3).unwrap().payload, b"kept", "seed {seed}, without {manifest}");
         }
     }
+}
+
+#[test]
+fn a_rewritten_segment_without_a_manifest_is_not_taken_for_a_new_stream() {
+    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
+    let stream = open(&written, 1);
+    stream.append_batch(&[(1, b"kept"); 2]).unwrap();
+    stream.rotate().unwrap();
+    stream.replace_sealed(0..2, &mut [stream.read(1)].into_iter()).unwrap();
+    stream.close().unwrap();
+    for path in written.paths().iter().filter(|path| path.extension().is_some_and(|end| end == "seg")) {
+        disk.put(path, &written.contents(path).unwrap()).unwrap();
+    }
+    let opened = RecordStream::open_in(sim_env(&disk, 2), DIR, StreamOptions::default());
+    assert!(opened.is_err_and(|error| error.is_corruption()));
+    assert!(Reader::open_in(sim_env(&disk, 3), DIR).is_err_and(|error| error.is_corruption()));
+    plan(&sim_env(&disk, 4), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 5).read(1).unwrap().payload, b"kept");
 }
