@@ -206,8 +206,8 @@ impl Search<'_> {
             // The epoch in a header that was inferred is not the right one, so no writer continues there.
             self.needs_list |= is_mended || damage.is_some();
             // A torn write leaves a part of a batch, which must not be seen. Damage may have taken the rest of one that
-            // was acknowledged.
-            let durable_end = if damage.is_some() { u64::MAX } else { 0 };
+            // was acknowledged, and a lost list may have been all that said so.
+            let durable_end = if damage.is_some() || self.may_be_outdated { u64::MAX } else { 0 };
             (tally, epoch) = end_past_damage(&segment, tally, since, durable_end)?;
         }
         let entry = ListedSegment { tally, ..*entry };

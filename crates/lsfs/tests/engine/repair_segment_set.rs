@@ -197,6 +197,25 @@ fn a_damaged_list_costs_no_entry() {
     }
 }
 
+/// After one write, only the list of the close says that its entries were durable.
+#[test]
+fn without_the_latest_list_entries_after_damage_count_without_a_sync_marker() {
+    let (sound, mut entries) = (SimDisk::new(5), Entries::default());
+    let set = SegmentSet::open_in(sim_env(&sound, 5), DIR, options()).unwrap();
+    entries.live.extend(
+        (1..8).map(|number| (set.append(0, &body(number), Durability::Buffer).unwrap(), body(number))),
+    );
+    set.close().unwrap();
+    let hit = entries.live[3].0;
+    for lost in [&["set.a"][..], &["set.b"], &["set.a", "set.b"]] {
+        let (disk, context) = (copy_of(&sound), format!("without {lost:?}"));
+        lost.iter().for_each(|name| disk.put(&Path::new(DIR).join(name), &[]).unwrap());
+        disk.flip_bit(&segment(hit.segment), 8 * (hit.end() - 1)).unwrap();
+        repair(&disk, 6, &context);
+        assert_eq!(check(&disk, 7, &entries, |at| *at == hit, &context), 1, "{context}");
+    }
+}
+
 #[test]
 fn missing_short_and_headless_segments_cost_their_own_entries() {
     for closed in [true, false] {
