@@ -107,6 +107,24 @@ fn a_log_that_is_only_in_the_journal_is_reported_and_restored() {
 }
 
 #[test]
+fn a_journal_without_its_manifest_is_reported_and_repaired() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    produce(&address, 0..20);
+    kill(running);
+    for name in ["manifest.a", "manifest.b"] {
+        fs::remove_file(data.join("journal").join(name)).unwrap();
+    }
+    lsfs!("verify", &data).run().expect(4).prints(&["journal", "the manifest that named it is gone"]);
+    lsfs!("repair", &data, "--yes").run().expect(0);
+    let (running, address) = start(&data);
+    until_ready(&address);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..20));
+    stop(running);
+    lsfs!("verify", &data).run().expect(0);
+}
+
+#[test]
 fn a_log_that_is_sound_but_shorter_than_its_promise_is_found_before_a_start() {
     let (_scratch, data) = Scratch::with_path("data");
     let (partition, old) = (with_only_saved_promises(&data), data.with_file_name("old"));

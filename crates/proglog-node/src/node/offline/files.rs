@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use lsfs::io::volume::is_system_dir;
-use lsfs::{Env, FinalData, RecordStream};
+use lsfs::{Env, FinalData, Reader, RecordStream};
 use proglog_partition::partition::PartitionState;
 use proglog_partition::tier::OnlyStored;
 use proglog_replication::raft::{
@@ -70,7 +70,11 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     });
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
     let streams = [dir.join(HISTORY_DIR), dir.join(JOURNAL_DIR)].into_iter();
-    let streams = streams.filter(|stream| RecordStream::is_in(env, stream).unwrap_or(false));
+    let streams = streams.filter(|stream| {
+        let has_lost_manifest =
+            || Reader::open_in(env.clone(), stream).is_err_and(|error| error.is_corruption());
+        RecordStream::is_in(env, stream).is_ok_and(|has_manifest| has_manifest || has_lost_manifest())
+    });
     let observers = dir.join(OBSERVERS_DIR);
     let mut names = if env.disk.exists(&observers) { env.disk.list_dirs(&observers)? } else { Vec::new() };
     names.sort_unstable();
