@@ -15,7 +15,9 @@ use crate::error::{Corruption, Error, Result};
 use crate::final_data::salvage;
 use crate::repair::{RepairMode, RepairPlan, RepairStep};
 use crate::segment_set::options::{PAGE_BYTES, SetOptions};
-use crate::segment_set::recovery::{damage_at_end, damage_at_end_in_any_epoch, decode_list, end_past_damage};
+use crate::segment_set::recovery::{
+    Durable, damage_at_end, damage_at_end_in_any_epoch, decode_list, end_past_damage,
+};
 use crate::segment_set::segment::{Segment, SegmentPlace, number_of, read_file_header};
 use crate::segment_set::{LIST_STEM, SegmentSetReader, segment_name};
 use crate::unreadable;
@@ -194,11 +196,12 @@ impl Search<'_> {
             }
             self.found(number, file_bytes, format!("{file_bytes} bytes, {} were durable", tally.end));
             self.needs_list = true;
-            (tally, epoch) = end_past_damage(&segment, Tally::of_empty(), 0, entry.tally.end.into())?;
+            (tally, epoch) =
+                end_past_damage(&segment, Tally::of_empty(), 0, Durable::until(entry.tally.end.into()))?;
         } else if number == list.active().number {
-            let (damage, since) = match is_mended {
-                true => (damage_at_end_in_any_epoch(&segment, list)?, 0),
-                false => (damage_at_end(&segment, list)?, list.epoch.into()),
+            let damage = match is_mended {
+                true => damage_at_end_in_any_epoch(&segment, list)?,
+                false => damage_at_end(&segment, list)?,
             };
             if let Some(Error::Corrupt(damage)) = &damage {
                 self.plan.findings.push((**damage).clone());
@@ -206,9 +209,19 @@ impl Search<'_> {
             // The epoch in a header that was inferred is not the right one, so no writer continues there.
             self.needs_list |= is_mended || damage.is_some();
             // A torn write leaves a part of a batch, which must not be seen. Damage may have taken the rest of one that
-            // was acknowledged, and a lost list may have been all that said so.
-            let durable_end = if damage.is_some() || self.may_be_outdated { u64::MAX } else { 0 };
-            (tally, epoch) = end_past_damage(&segment, tally, since, durable_end)?;
+            // was acknowledged.
+            let mut durable = Durable::until(if damage.is_some() { u64::MAX } else { tally.end.into() });
+            if self.may_be_outdated {
+                // The lost list may have been all that called the last frames durable.
+                durable.gaps_before = u64::MAX;
+            }
+            // Without the header's epoch, only the frames before the known end tell leftovers from later frames.
+            let (from, since) = if is_mended { (Tally::of_empty(), 0) } else { (tally, list.epoch.into()) };
+            let end;
+            (end, epoch) = end_past_damage(&segment, from, since, durable)?;
+            if end.end > tally.end {
+                tally = end;
+            }
         }
         let entry = ListedSegment { tally, ..*entry };
         Ok(Some(Kept { segment: Arc::new(segment), header, entry, epoch }))
@@ -250,7 +263,7 @@ impl Search<'_> {
         };
         let segment = Arc::new(Segment::listed(&self.place, &entry));
         // Nobody knows any more what was durable. So what verifies counts, even if it was never acknowledged.
-        let (tally, epoch) = end_past_damage(&segment, entry.tally, 0, u64::MAX)?;
+        let (tally, epoch) = end_past_damage(&segment, entry.tally, 0, Durable::until(u64::MAX))?;
         if tally == entry.tally && !was_written {
             return Ok(None);
         }

@@ -254,8 +254,10 @@ fn missing_short_and_headless_segments_cost_their_own_entries() {
 }
 
 #[test]
-fn a_rewritten_file_header_does_not_bring_back_a_part_of_a_torn_batch() {
-    for (opens, closed) in [(0, false), (1, false), (1, true)] {
+fn a_damaged_file_header_or_list_does_not_bring_back_a_part_of_a_torn_batch() {
+    let (header, list) = ("data-00001.seg", "set.a");
+    for (opens, closed, file) in [(0, false, header), (1, false, header), (1, true, header), (1, true, list)]
+    {
         let mut disk = SimDisk::new(25);
         let mut entries = Entries::default();
         let set = SegmentSet::open_in(sim_env(&disk, 25), DIR, options()).unwrap();
@@ -270,8 +272,8 @@ fn a_rewritten_file_header_does_not_bring_back_a_part_of_a_torn_batch() {
             }
             disk = disk.restart();
         }
-        disk.flip_bit(&segment(torn.segment), 8 * 45).unwrap();
-        let context = format!("{opens} opens, closed {closed}");
+        disk.flip_bit(&Path::new(DIR).join(file), 8 * 45).unwrap();
+        let context = format!("{file} after {opens} opens, closed {closed}");
         assert!(repair(&disk, 27, &context), "{context}");
         assert_eq!(check(&disk, 28, &entries, |_| false, &context), 0, "{context}");
     }
