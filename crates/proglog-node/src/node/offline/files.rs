@@ -70,10 +70,12 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     });
     let contacts = Some(dir.join(CONTACTS_DIR)).filter(|contacts| env.disk.exists(contacts));
     let streams = [dir.join(HISTORY_DIR), dir.join(JOURNAL_DIR)].into_iter();
+    // The history is disposable, and the journal is not.
     let streams = streams.filter(|stream| {
         let has_lost_manifest =
             || Reader::open_in(env.clone(), stream).is_err_and(|error| error.is_corruption());
-        RecordStream::is_in(env, stream).is_ok_and(|has_manifest| has_manifest || has_lost_manifest())
+        RecordStream::is_in(env, stream)
+            .is_ok_and(|has_manifest| has_manifest || (stream.ends_with(JOURNAL_DIR) && has_lost_manifest()))
     });
     let observers = dir.join(OBSERVERS_DIR);
     let mut names = if env.disk.exists(&observers) { env.disk.list_dirs(&observers)? } else { Vec::new() };
