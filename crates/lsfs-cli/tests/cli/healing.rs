@@ -116,7 +116,8 @@ fn a_journal_without_its_manifest_is_reported_and_repaired() {
         fs::remove_file(data.join("journal").join(name)).unwrap();
     }
     lsfs!("verify", &data).run().expect(4).prints(&["journal", "the manifest that named it is gone"]);
-    lsfs!("repair", &data, "--yes").run().expect(0);
+    lsfs!("repair", &data, "--yes").run().expect(2).says(&["journal is damaged; repair it alone"]);
+    lsfs!("repair", &data.join("journal"), "--yes").run().expect(0);
     let (running, address) = start(&data);
     until_ready(&address);
     assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..20));
