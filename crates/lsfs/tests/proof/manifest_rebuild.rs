@@ -1,8 +1,8 @@
-//! The repair of streams with random histories, in which it must tell live records from truncated ones.
+//! The repair of streams whose manifest is lost or outdated, in which it must tell live records from truncated ones.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use lsfs::codec::BLOCK_HEADER_BYTES;
 use lsfs::io::{CrashStyle, SimDisk};
@@ -14,7 +14,11 @@ use crate::golden::DIR;
 
 const MANIFESTS: [&str; 2] = ["manifest.a", "manifest.b"];
 
-fn open(disk: &SimDisk, seed: u64) -> RecordStream {
+pub(crate) fn segment(base_index: u64) -> PathBuf {
+    Path::new(DIR).join(format!("{base_index:020}.seg"))
+}
+
+pub(crate) fn open(disk: &SimDisk, seed: u64) -> RecordStream {
     let options = StreamOptions { block_bytes: 512, segment_bytes: 16 << 10, ..StreamOptions::default() };
     RecordStream::open_in(sim_env(disk, seed), DIR, options).unwrap()
 }
@@ -169,7 +173,7 @@ fn a_damaged_block_header_does_not_hide_a_segment_from_an_outdated_manifest() {
         stream.append(1, b"hidden").unwrap();
         stream.close().unwrap();
         lose(&disk, &[manifest]);
-        disk.flip_bit(&Path::new(DIR).join("00000000000000000007.seg"), 8 * 512).unwrap();
+        disk.flip_bit(&segment(7), 8 * 512).unwrap();
         let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
         assert!(planned.lost.iter().any(|lost| lost.contains(&7)), "without {manifest}: {planned}");
     }
@@ -218,4 +222,98 @@ fn a_rewritten_segment_without_a_manifest_is_not_taken_for_a_new_stream() {
     assert!(Reader::open_in(sim_env(&disk, 3), DIR).is_err_and(|error| error.is_corruption()));
     plan(&sim_env(&disk, 4), DIR, RepairMode::Keep).unwrap().apply().unwrap();
     assert_eq!(open(&disk, 5).read(1).unwrap().payload, b"kept");
+}
+
+/// Each open begins a block, with a new epoch.
+#[test]
+fn a_rebuilt_manifest_lists_the_records_behind_the_damaged_header_of_the_last_block() {
+    let written = SimDisk::new(1);
+    for index in 0..3 {
+        let stream = open(&written, index);
+        stream.append(1, b"durable").unwrap();
+        stream.close().unwrap();
+        for byte in 0..BLOCK_HEADER_BYTES {
+            let mut bytes = written.contents(&segment(0)).unwrap();
+            bytes[512 * (index as usize + 1) + byte] ^= 4;
+            let disk = SimDisk::new(2);
+            disk.put(&segment(0), &bytes).unwrap();
+            let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
+            let lost = Vec::from_iter(planned.lost.iter().cloned().flatten());
+            assert_eq!(lost, [index], "byte {byte}: {planned}");
+        }
+    }
+}
+
+#[test]
+fn damage_in_the_block_before_a_damaged_header_costs_only_its_own_records() {
+    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
+    let payload = |index: u8| [0xF0 + index; 8];
+    for indexes in [0..6, 6..7] {
+        let stream = open(&written, indexes.start.into());
+        stream.append_batch(&Vec::from_iter(indexes.map(|index| (1, payload(index))))).unwrap();
+        stream.close().unwrap();
+    }
+    let mut bytes = written.contents(&segment(0)).unwrap();
+    for index in [3, 4] {
+        let at = bytes.windows(8).position(|window| window == payload(index)).unwrap();
+        bytes[at] ^= 1;
+    }
+    bytes[2 * 512] ^= 1;
+    disk.put(&segment(0), &bytes).unwrap();
+    let planned = plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap();
+    assert_eq!(planned.lost, [3..5, 6..7], "{planned}");
+    planned.apply().unwrap();
+    let stream = open(&disk, 4);
+    assert_eq!(stream.read(5).unwrap().payload, payload(5));
+    assert_eq!(stream.append(1, b"next").unwrap(), 7);
+}
+
+#[test]
+fn a_damaged_first_index_does_not_cost_the_next_segment() {
+    let (written, disk) = (SimDisk::new(1), SimDisk::new(2));
+    let stream = open(&written, 1);
+    stream.append_batch(&[(1, b"first"); 6]).unwrap();
+    stream.close().unwrap();
+    let stream = open(&written, 2);
+    stream.append(1, b"sixth").unwrap();
+    stream.rotate().unwrap();
+    stream.append(1, b"last").unwrap();
+    stream.close().unwrap();
+    for path in [segment(0), segment(7)] {
+        disk.put(&path, &written.contents(&path).unwrap()).unwrap();
+    }
+    for byte in [512 + 150, 2 * 512 + 24] {
+        disk.flip_bit(&segment(0), 8 * byte).unwrap();
+    }
+    plan(&sim_env(&disk, 3), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 4).read(7).unwrap().payload, b"last");
+}
+
+#[test]
+fn a_damaged_epoch_does_not_bring_a_truncated_segment_back() {
+    let disk = SimDisk::new(1);
+    let stream = open(&disk, 1);
+    stream.append_batch(&[(1, b"old"); 2]).unwrap();
+    stream.rotate().unwrap();
+    stream.append(1, b"old").unwrap();
+    stream.close().unwrap();
+    let outdated = copy_of(&disk);
+    let stream = open(&disk, 2);
+    stream.truncate_after(0).unwrap();
+    stream.append_batch(&[(1, b"new"); 3]).unwrap();
+    stream.rotate().unwrap();
+    stream.append(1, b"new").unwrap();
+    stream.close().unwrap();
+    // The outdated manifest names segment 2, whose removal was lost too.
+    for path in [segment(0), segment(4)] {
+        outdated.put(&path, &disk.contents(&path).unwrap()).unwrap();
+    }
+    for byte in [30, 512 + 23] {
+        outdated.flip_bit(&segment(2), 8 * byte).unwrap();
+    }
+    let planned = plan(&sim_env(&outdated, 3), DIR, RepairMode::Keep).unwrap();
+    planned.apply().unwrap();
+    assert!(planned.lost.is_empty(), "{planned}");
+    let stream = open(&outdated, 4);
+    (1..5).for_each(|index| assert_eq!(stream.read(index).unwrap().payload, b"new"));
 }
