@@ -27,7 +27,10 @@
 mod apply;
 mod decide;
 mod examine;
+mod found;
+mod rebuild;
 mod segment_set;
+mod steps;
 
 use std::fmt;
 use std::ops::Range;
