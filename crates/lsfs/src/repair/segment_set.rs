@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use crate::codec::{
-    Checksum, Compression, FRAME_BODY_BYTES_MAX, FileHeader, FileKind, FrameHeader, FrameIdentity,
-    FrameLayout, ListedSegment, SegmentList, StreamId, Tally,
+    Checksum, Compression, FILE_HEADER_BYTES, FRAME_BODY_BYTES_MAX, FileHeader, FileKind, FrameHeader,
+    FrameIdentity, FrameLayout, ListedSegment, SegmentList, StreamId, Tally,
 };
 use crate::directory;
 use crate::error::{Corruption, Error, Result};
@@ -139,6 +139,14 @@ impl Search<'_> {
         self.needs_list = true;
     }
 
+    /// Notes why a file header does not verify, and plans to replace it.
+    fn rewrite_header(&mut self, number: u32, header: FileHeader, reason: String) {
+        let name = segment_name(number);
+        self.found(number, 0, reason);
+        self.plan.copy_part(&name, 0..PAGE_BYTES as u64);
+        self.headers.push(RepairStep::RewriteHeader { path: self.place.dir.join(name), header });
+    }
+
     /// Examines a segment that the list names. `None` if nothing of it can be read.
     fn examine(&mut self, list: &SegmentList, entry: &ListedSegment) -> Result<Option<Kept>> {
         let number = entry.number;
@@ -172,19 +180,13 @@ impl Search<'_> {
                 return Ok(None);
             }
             Err(Error::Corrupt(_) | Error::Format { .. }) if self.place.is_cache => return Ok(None),
-            Err(error @ (Error::Corrupt(_) | Error::Format { .. })) => {
+            Err(Error::Corrupt(damage)) => {
                 let Some(header) = infer_header(&*file, list.set_id, entry)? else {
                     self.plan.copy(&segment_name(number), 0..file_bytes);
                     self.lost(list, entry, "neither its file header nor an entry verifies");
                     return Ok(None);
                 };
-                let reason = match error {
-                    Error::Corrupt(damage) => damage.reason,
-                    other => other.to_string(),
-                };
-                self.found(number, 0, reason);
-                self.plan.copy_part(&segment_name(number), 0..PAGE_BYTES as u64);
-                self.headers.push(RepairStep::RewriteHeader { path: path.clone(), header });
+                self.rewrite_header(number, header, damage.reason);
                 (Segment::created(&self.place, file, header, entry.previous), header, true)
             }
             Err(error) => return Err(error),
@@ -235,17 +237,20 @@ impl Search<'_> {
         let file = self.place.env.disk.open(&path, OpenMode::Read, PAGE_BYTES);
         let file = file.map_err(|error| Error::io("open", &path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", &path, error))?;
-        let header = match read_file_header(&*file) {
-            Ok(header) => header,
+        let (header, header_fault) = match read_file_header(&*file) {
+            Ok(header) => (header, None),
             Err(Error::Corrupt(damage)) => {
-                if self.may_be_outdated || directory::was_written(&*file, 0)? {
-                    self.lost_unlisted(number, file_bytes, &damage.reason);
-                }
-                return Ok(None);
+                let Some(header) = correct_header(&*file, number, list)? else {
+                    if self.may_be_outdated || directory::was_written(&*file, 0)? {
+                        self.lost_unlisted(number, file_bytes, &damage.reason);
+                    }
+                    return Ok(None);
+                };
+                (header, Some(damage.reason))
             }
             Err(error) => return Err(error),
         };
-        if list.is_some_and(|list| header.stream_id != list.set_id || header.epoch < list.epoch) {
+        if list.is_some_and(|list| is_leftover(&header, list)) {
             return Ok(None);
         }
         if file_bytes < PAGE_BYTES as u64 {
@@ -261,10 +266,15 @@ impl Search<'_> {
             tally: Tally::of_empty(),
             released_bytes: 0,
         };
-        let segment = Arc::new(Segment::listed(&self.place, &entry));
+        let segment = Arc::new(match header_fault {
+            Some(_) => Segment::created(&self.place, file, header, entry.previous),
+            None => Segment::listed(&self.place, &entry),
+        });
         // Nobody knows any more what was durable. So what verifies counts, even if it was never acknowledged.
         let (tally, epoch) = end_past_damage(&segment, entry.tally, 0, Durable::until(u64::MAX))?;
-        if tally == entry.tally && !was_written {
+        if let Some(reason) = header_fault {
+            self.rewrite_header(number, header, reason);
+        } else if tally == entry.tally && !was_written {
             return Ok(None);
         }
         let reason = match tally == entry.tally {
@@ -275,6 +285,30 @@ impl Search<'_> {
         self.needs_list = true;
         Ok(Some(Kept { segment, header, entry: ListedSegment { tally, ..entry }, epoch }))
     }
+}
+
+/// Whether a segment that the list does not name is from before it, or of another set.
+fn is_leftover(header: &FileHeader, list: &SegmentList) -> bool {
+    header.stream_id != list.set_id || header.epoch < list.epoch
+}
+
+/// The file header of a segment that is missing from the list, if only one of its bytes is damaged. Frames verify only with
+/// the segment id, which nothing else has.
+fn correct_header(file: &dyn File, number: u32, list: Option<&SegmentList>) -> Result<Option<FileHeader>> {
+    let mut page = AlignedBuf::zeroed(PAGE_BYTES);
+    unreadable::read_filling(file, &mut page, 0).map_err(|error| Error::io("read", file.path(), error))?;
+    let stored: [u8; FILE_HEADER_BYTES] =
+        page[..FILE_HEADER_BYTES].try_into().expect("a page holds a header");
+    let with_byte = |at: usize, byte: u8| {
+        let mut bytes = stored;
+        bytes[at] = byte;
+        FileHeader::decode(&bytes).ok()
+    };
+    let mut headers =
+        (0..FILE_HEADER_BYTES).flat_map(|at| (0..=u8::MAX).filter_map(move |byte| with_byte(at, byte)));
+    let header =
+        headers.find(|header| header.kind == FileKind::SetSegment && header.base_index == number.into());
+    Ok(header.filter(|header| list.is_none_or(|list| !is_leftover(header, list))))
 }
 
 /// Bytes after a damaged file header that are searched for a frame.

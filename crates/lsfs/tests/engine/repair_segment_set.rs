@@ -426,7 +426,9 @@ fn a_headless_segment_that_only_a_lost_list_named_is_copied_and_not_removed() {
     let disk = disk.restart();
     lists.iter().zip(&older).for_each(|(path, bytes)| disk.put(path, bytes).unwrap());
     let headless = entries.live.last().unwrap().0.segment;
-    disk.flip_bit(&segment(headless), 8 * 45).unwrap();
+    for byte in [44, 45] {
+        disk.flip_bit(&segment(headless), 8 * byte).unwrap();
+    }
     let bytes = disk.contents(&segment(headless)).unwrap();
 
     assert!(!can_open(&disk));
@@ -437,6 +439,29 @@ fn a_headless_segment_that_only_a_lost_list_named_is_copied_and_not_removed() {
     check(&disk, 93, &entries, |at| at.segment == headless, "older lists");
     let is_copy = |path: &PathBuf| *path != name && disk.contents(path).as_ref() == Some(&bytes);
     assert!(disk.paths().iter().any(is_copy), "what was there is copied");
+}
+
+#[test]
+fn a_damaged_byte_in_the_file_header_of_an_unlisted_segment_costs_no_entry() {
+    let (sound, entries) = appended(95, true);
+    let last = entries.live.last().unwrap().0.segment;
+    for byte in 0..lsfs::codec::FILE_HEADER_BYTES as u64 {
+        let (disk, context) = (copy_of(&sound), format!("byte {byte}"));
+        ["set.a", "set.b"].iter().for_each(|name| disk.put(&Path::new(DIR).join(name), &[]).unwrap());
+        disk.flip_bit(&segment([1, last][byte as usize % 2]), 8 * byte + 5).unwrap();
+        assert!(repair(&disk, 96, &context), "{context}");
+        assert_eq!(check(&disk, 97, &entries, |_| false, &context), 0, "{context}");
+    }
+}
+
+#[test]
+fn a_segment_of_a_newer_version_is_not_taken_for_a_damaged_one() {
+    let (disk, _) = appended(98, true);
+    for byte in [9, 12] {
+        disk.flip_bit(&segment(1), 8 * byte).unwrap();
+    }
+    let planned = plan(&sim_env(&disk, 99), DIR, RepairMode::Keep);
+    assert!(matches!(planned, Err(Error::Format { .. })), "{planned:?}");
 }
 
 /// Whatever is damaged besides: without a list nobody begins a new set over segments that were written.
