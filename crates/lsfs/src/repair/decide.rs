@@ -7,6 +7,7 @@ use crate::directory;
 use crate::directory::read_mark;
 use crate::error::{Corruption, Error, Result};
 use crate::final_data::{Salvaged, State, salvage};
+use crate::repair::choose::choose_file;
 use crate::repair::examine::{Examined, Expected, examine};
 use crate::repair::found::{
     Found, Piece, add_findings, ends_in_damaged_block, segment_files, with_unknown_end,
@@ -109,10 +110,11 @@ fn latest_manifest(plan: &mut RepairPlan, left: &Salvaged) -> Result<Option<Mani
 
 /// Whether the segments show a change after this manifest. What a crash leaves of an unfinished change does not count.
 fn is_outdated(plan: &RepairPlan, manifest: &Manifest) -> Result<bool> {
+    let files = segment_files(plan)?;
     for (base_index, _) in bases(plan)? {
-        let expected = Expected { base_index, stream_id: Some(manifest.stream_id), named: None };
-        let Examined::Readable(file) = examine(&plan.env, &plan.dir, expected)? else { continue };
-        let FileHeader { epoch, is_sparse, checksum, .. } = file.header;
+        let chosen = choose_file(plan, &files, base_index, Some(manifest.stream_id), Some(manifest))?;
+        let Examined::Readable(file) = chosen else { continue };
+        let FileHeader { segment_id, epoch, is_sparse, checksum, .. } = file.header;
         let follows_active = base_index > manifest.active().base_index && epoch >= manifest.epoch;
         let is_later = if !is_sparse {
             // Without checksums, a later epoch in a block may be damage.
@@ -120,10 +122,11 @@ fn is_outdated(plan: &RepairPlan, manifest: &Manifest) -> Result<bool> {
             file.last_epoch()?
                 .is_some_and(|last| follows_active || epoch > manifest.epoch || has_later_block(last))
         } else if epoch == manifest.epoch && !follows_active {
-            // The rewrite was finished if the file that it replaces is gone.
-            let entry = manifest.segments.iter().find(|entry| entry.base_index == base_index);
-            let named = entry.map(|entry| (entry, manifest.epoch));
-            !matches!(examine(&plan.env, &plan.dir, Expected { named, ..expected })?, Examined::Readable(_))
+            // It is chosen over the file that it replaces only if the rewrite was finished.
+            manifest
+                .segments
+                .iter()
+                .any(|entry| entry.base_index == base_index && entry.segment_id != segment_id)
         } else {
             epoch >= manifest.epoch
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::block::BlockReader;
 use crate::codec::{
     BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, BLOCK_HEADER_BYTES, BlockFault, BlockHeader, Checksum, Compression,
-    FileHeader, FileHeaderFault, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
+    FileHeader, FileKind, FrameLayout, Manifest, SegmentEntry, StreamId, UNREADABLE_REASON,
 };
 use crate::directory;
 use crate::env::Env;
@@ -27,8 +27,8 @@ pub(super) struct Readable {
     pub(super) path: PathBuf,
     file: Arc<dyn File>,
     pub(super) header: FileHeader,
-    /// Whether the header in the file is damaged, and this one was inferred from the blocks after it.
-    pub(super) is_inferred: bool,
+    /// Why the header in the file does not verify, if this one was inferred from the blocks after it.
+    pub(super) header_fault: Option<String>,
 }
 
 /// The result of examining the file of a segment.
@@ -82,10 +82,10 @@ pub(super) fn examine(env: &Env, dir: &Path, expected: Expected<'_>) -> Result<E
         }
         Err(error) => return Err(Error::io("open", &path, error)),
     };
-    let readable = |header: FileHeader, is_inferred| {
+    let readable = |header: FileHeader, header_fault| {
         let file = env.disk.open(&path, OpenMode::Read, header.block_bytes as usize);
         let file = file.map_err(|error| Error::io("open", &path, error))?;
-        Ok(Examined::Readable(Readable { path: path.clone(), file, header, is_inferred }))
+        Ok(Examined::Readable(Readable { path: path.clone(), file, header, header_fault }))
     };
     match read_file_header(&*file, ANY_UNIT_BYTES) {
         Ok(header) => {
@@ -104,18 +104,13 @@ pub(super) fn examine(env: &Env, dir: &Path, expected: Expected<'_>) -> Result<E
                     unreadable(format!("the file is the segment that begins at {}", header.base_index))
                 }
                 _ if !is_stream => unreadable(format!("the file is of the stream {}", header.stream_id)),
-                _ => readable(header, false),
+                _ => readable(header, None),
             }
         }
-        Err(error @ (Error::Corrupt(_) | Error::Format { .. })) => {
-            match (infer_header(&*file, expected)?, error) {
-                (Some(header), _) => readable(header, true),
-                (None, Error::Corrupt(damage)) => unreadable(damage.reason),
-                // If no block of this version follows, the header is not damaged: the file has another version.
-                (None, error @ Error::Format { fault: FileHeaderFault::Version { .. }, .. }) => Err(error),
-                (None, other) => unreadable(other.to_string()),
-            }
-        }
+        Err(Error::Corrupt(damage)) => match infer_header(&*file, expected)? {
+            Some(header) => readable(header, Some(damage.reason)),
+            None => unreadable(damage.reason),
+        },
         Err(error) => Err(error),
     }
 }
@@ -140,12 +135,12 @@ fn infer_checksum(head: &[u8], block_bytes: usize, segment_id: u64) -> Checksum 
 }
 
 /// The header that a segment must have had, inferred from the first of its blocks that verifies. If none does, a damaged
-/// one still gives the block size.
+/// one still gives the block size. No block has the stream id, so an unknown one is taken from the damaged header.
 fn infer_header(file: &dyn File, expected: Expected<'_>) -> Result<Option<FileHeader>> {
-    let Some(stream_id) = expected.stream_id else { return Ok(None) };
     let mut head = AlignedBuf::zeroed((INFER_BLOCKS + 1) * BLOCK_BYTES_MAX);
     let count = unreadable::read_filling(file, &mut head, 0)
         .map_err(|error| Error::io("read", file.path(), error))?;
+    let stream_id = expected.stream_id.unwrap_or(StreamId(head[24..40].try_into().expect("16 bytes")));
     let head = &head[..count];
     for verified_by in [Checksum::Crc32c, Checksum::None] {
         for shift in BLOCK_BYTES_MIN.ilog2()..=BLOCK_BYTES_MAX.ilog2() {

@@ -25,6 +25,7 @@
 //! docs/durability.md, "Repair", has the order of the steps, and says why a crash between them is harmless.
 
 mod apply;
+mod choose;
 mod decide;
 mod examine;
 mod found;

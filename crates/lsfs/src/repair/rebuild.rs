@@ -3,8 +3,11 @@
 use crate::codec::{Manifest, SegmentEntry, StreamId};
 use crate::error::{Error, Result};
 use crate::repair::RepairPlan;
+use crate::repair::choose::choose_file;
 use crate::repair::examine::{Examined, Expected, examine};
-use crate::repair::found::{Found, Piece, add_findings, ends_in_damaged_block, with_unknown_end};
+use crate::repair::found::{
+    Found, Piece, add_findings, ends_in_damaged_block, segment_files, with_unknown_end,
+};
 use crate::stream::MANIFEST_STEM;
 use crate::verify::survey::Surveyed;
 
@@ -22,24 +25,9 @@ pub(super) fn of_segments(
     let mut epoch = hint.map_or(0, |manifest| manifest.epoch);
     let mut pieces: Vec<(Piece, Surveyed, u32)> = Vec::new();
     let mut first_epoch = 0;
+    let files = segment_files(plan)?;
     for &(base_index, _) in bases {
-        let entry_in_hint = hint.and_then(|manifest| {
-            let entry = manifest.segments.iter().find(|entry| entry.base_index == base_index)?;
-            Some((entry, manifest.epoch))
-        });
-        let expected = Expected { base_index, stream_id, named: None };
-        let mut examined = examine(&plan.env, &plan.dir, expected)?;
-        // Of two rewritten files, the one that the hint names is known to be complete.
-        let is_plain = matches!(&examined, Examined::Readable(file) if !file.header.is_sparse);
-        if entry_in_hint.is_some() && !is_plain {
-            let with_hint = examine(&plan.env, &plan.dir, Expected { named: entry_in_hint, ..expected })?;
-            if let (_, Examined::Readable(_)) | (Examined::Unreadable(_), Examined::Unreadable(_)) =
-                (&examined, &with_hint)
-            {
-                examined = with_hint;
-            }
-        }
-        let file = match examined {
+        let file = match choose_file(plan, &files, base_index, stream_id, hint)? {
             Examined::Readable(file) => file,
             Examined::Unreadable(damage) => {
                 let is_last = bases.last().is_some_and(|(last, _)| *last == base_index);
@@ -109,14 +97,16 @@ pub(super) fn of_segments(
     Ok(found)
 }
 
-/// The stream of all segments whose header verifies. Segments of two streams are an error.
+/// The stream of all segments whose header verifies, or else of the first damaged one. Segments of two streams are an error.
 fn only_stream_id(plan: &RepairPlan, bases: &[(u64, u64)]) -> Result<Option<StreamId>> {
-    let mut seen: Option<StreamId> = None;
+    let (mut seen, mut inferred) = (None, None);
     for &(base_index, _) in bases {
         let expected = Expected { base_index, stream_id: None, named: None };
         let Examined::Readable(file) = examine(&plan.env, &plan.dir, expected)? else { continue };
         let id = file.header.stream_id;
-        if *seen.get_or_insert(id) != id {
+        if file.header_fault.is_some() {
+            inferred.get_or_insert(id);
+        } else if *seen.get_or_insert(id) != id {
             let reason = format!(
                 "segments of two streams, {} and {id}; move one of them elsewhere",
                 seen.unwrap_or(id)
@@ -124,7 +114,7 @@ fn only_stream_id(plan: &RepairPlan, bases: &[(u64, u64)]) -> Result<Option<Stre
             return Err(Error::corrupt(&file.path, 0, None, reason));
         }
     }
-    Ok(seen)
+    Ok(seen.or(inferred))
 }
 
 /// Adds a segment after the earlier ones. They end where it begins: it was created once all records before it were

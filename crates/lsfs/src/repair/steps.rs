@@ -2,7 +2,7 @@
 
 use crate::codec::{FileHeader, FileKind, FrameLayout, Manifest, SegmentEntry};
 use crate::directory;
-use crate::error::Result;
+use crate::error::{Corruption, Result};
 use crate::repair::examine::Readable;
 use crate::repair::found::{Found, Piece, segment_files};
 use crate::repair::{RepairMode, RepairPlan, RepairStep};
@@ -17,7 +17,7 @@ pub(super) fn act(plan: &mut RepairPlan, found: &Found, anew: bool) -> Result<()
     plan.records = Some(found.first_index..next_index);
     let cut_at = found.lost.first().map(|range| range.start).filter(|_| plan.mode == RepairMode::Cut);
     let kept_pieces =
-        found.pieces.iter().filter(|piece| cut_at.is_none_or(|index| piece.entry.base_index < index));
+        found.pieces.iter().filter(|piece| cut_at.is_none_or(|index| piece.entry.base_index <= index));
     mend_in_place(plan, found, kept_pieces)?;
     let is_renamed = found.lost != found.known_lost;
     if !(found.is_rebuilt || found.is_blocked || is_renamed || anew || cut_at.is_some()) {
@@ -67,7 +67,10 @@ fn mend_in_place<'a>(
     for piece in pieces {
         let Some(file) = &piece.file else { continue };
         let name = file.name();
-        if file.is_inferred {
+        if let Some(reason) = file.header_fault.clone() {
+            // An empty range says that no record is lost.
+            let records = Some(piece.entry.base_index..piece.entry.base_index);
+            plan.findings.push(Corruption { path: file.path.clone(), position: 0, records, reason });
             let FileHeader { compression, in_flight_bytes, record_limit_bytes, .. } = settings;
             let header = FileHeader { compression, in_flight_bytes, record_limit_bytes, ..file.header };
             plan.copy_part(&name, 0..ANY_UNIT_BYTES as u64);
@@ -86,7 +89,7 @@ fn mend_in_place<'a>(
 /// The settings for a new segment: those in the last sound file header, else defaults.
 fn settings_of(found: &Found) -> FileHeader {
     let headers = || found.pieces.iter().filter_map(|piece| piece.file.as_ref());
-    let sound = headers().rfind(|file| !file.is_inferred);
+    let sound = headers().rfind(|file| file.header_fault.is_none());
     let defaults = StreamOptions::default();
     let fallback = FileHeader {
         kind: FileKind::Segment,

@@ -180,29 +180,108 @@ fn a_damaged_block_header_does_not_hide_a_segment_from_an_outdated_manifest() {
 }
 
 #[test]
-fn a_crash_in_a_second_rewrite_and_a_lost_manifest_file_cost_no_record() {
-    // The ids decide which of the two rewritten files is listed first.
-    for seed in 0..8 {
-        let disk = SimDisk::new(1);
-        let stream = open(&disk, seed);
-        stream.append_batch(&[(1, b"kept"); 4]).unwrap();
-        stream.rotate().unwrap();
-        let kept = Vec::from_iter((0..4).map(|index| stream.read(index).unwrap()));
-        let records = || kept.iter().cloned().map(Ok);
-        stream.replace_sealed(0..4, &mut records()).unwrap();
-        stream.close().unwrap();
-        let stream = open(&disk, 100);
-        let mut crashed = None;
-        let mut crash = records().inspect(|_| crashed = Some(copy_of(&disk)));
-        stream.replace_sealed(0..4, &mut crash).unwrap();
-        let disk = crashed.unwrap();
-        assert_eq!(disk.paths().iter().filter(|path| path.to_str().unwrap().contains("0-")).count(), 2);
-        for manifest in MANIFESTS {
-            let disk = copy_of(&disk);
-            lose(&disk, &[manifest]);
-            plan(&sim_env(&disk, 101), DIR, RepairMode::Keep).unwrap().apply().unwrap();
-            assert_eq!(open(&disk, 102).read(3).unwrap().payload, b"kept", "seed {seed}, without {manifest}");
+fn a_crash_in_a_rewrite_and_lost_manifest_files_cost_no_record() {
+    for seed in 0..setting("LSFS_REBUILD_SEEDS", 100) / 32 {
+        let (mut choices, disk) = (Choices::new(seed), SimDisk::new(1));
+        let mut stream = open(&disk, seed);
+        let payload = |index: u64| vec![index as u8; 300];
+        for base in [0, 4, 8] {
+            stream.append_batch(&Vec::from_iter((base..base + 4).map(|index| (1, payload(index))))).unwrap();
+            stream.rotate().unwrap();
         }
+        let mut kept = Vec::from_iter((0..12).map(|index| stream.read(index).unwrap()));
+        let mut rewrite = |stream: &RecordStream, run: Range<u64>, choices: &mut Choices| {
+            kept.retain(|record| !run.contains(&record.index) || choices.below(5) > 0);
+            let mut records = kept.iter().filter(|record| run.contains(&record.index)).cloned().map(Ok);
+            stream.replace_sealed(run.clone(), &mut records).unwrap();
+        };
+        for base in [0, 4] {
+            if choices.below(2) == 0 {
+                rewrite(&stream, base..base + 4, &mut choices);
+            }
+        }
+        if choices.below(2) == 0 {
+            stream.close().unwrap();
+            stream = open(&disk, 100);
+        }
+        disk.start_trace();
+        rewrite(&stream, 0..4 * (1 + seed % 3), &mut choices);
+        let trace = disk.stop_trace();
+        let mut images = trace.images();
+        loop {
+            for (style, round) in CrashStyle::ALL.into_iter().zip(0..) {
+                let crashed = images.image(style, seed + round);
+                for manifests in [&MANIFESTS[..1], &MANIFESTS[1..], &MANIFESTS] {
+                    let disk = copy_of(&crashed);
+                    lose(&disk, manifests);
+                    let planned = plan(&sim_env(&disk, 101), DIR, RepairMode::Keep).unwrap();
+                    if !planned.steps.is_empty() {
+                        planned.apply().unwrap();
+                    }
+                    let (repaired, point) = (open(&disk, 102), trace.describe(images.crash_point()));
+                    let case = format!("seed {seed}, {style:?} {point}, without {manifests:?}: {planned}");
+                    assert_eq!(repaired.next_index(), 12, "{case}");
+                    for index in kept.iter().map(|record| record.index) {
+                        let is_there =
+                            repaired.read(index).is_ok_and(|record| record.payload == payload(index));
+                        assert!(is_there, "record {index}, {case}");
+                    }
+                }
+            }
+            if !images.advance() {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_purged_stream_without_manifests_does_not_reuse_its_indexes() {
+    let disk = SimDisk::new(1);
+    open(&disk, 1).close().unwrap();
+    let stream = open(&disk, 2);
+    stream.append_batch(&[(1, b"purged"); 3]).unwrap();
+    stream.rotate().unwrap();
+    stream.purge_before(3).unwrap();
+    stream.close().unwrap();
+    lose(&disk, &MANIFESTS);
+    let opened = RecordStream::open_in(sim_env(&disk, 3), DIR, StreamOptions::default());
+    assert!(opened.is_err_and(|error| error.is_corruption()));
+    plan(&sim_env(&disk, 4), DIR, RepairMode::Keep).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 5).append(1, b"next").unwrap(), 3);
+}
+
+#[test]
+fn damaged_file_headers_are_reported_and_cost_no_record_with_or_without_manifests() {
+    for seed in 0..setting("LSFS_REBUILD_SEEDS", 100) {
+        let mut choices = Choices::new(seed);
+        let history = History::random(&mut choices);
+        let disk = copy_of(&history.closed);
+        let has_blocks = |path: &PathBuf| disk.contents(path).unwrap()[512..].starts_with(b"LBLK");
+        let mut paths = disk.paths();
+        paths.retain(|path| path.extension().is_some_and(|end| end == "seg") && has_blocks(path));
+        for path in &paths {
+            let mut bytes = disk.contents(path).unwrap();
+            match choices.below(2) {
+                0 => bytes[..512].fill(0),
+                _ => bytes[12 + choices.below(68) as usize] ^= 16,
+            }
+            disk.put(path, &bytes).unwrap();
+        }
+        let manifests: &[&str] = if seed % 2 == 0 { &MANIFESTS } else { &[] };
+        lose(&disk, manifests);
+        let case = format!("seed {seed}, without {manifests:?}");
+        let planned = history.repair(&disk, &case);
+        assert!(planned.lost.iter().all(|lost| lost.end <= history.indexes.start), "{case}: {planned}");
+        assert_eq!(planned.records.as_ref().unwrap().end, history.indexes.end, "{case}: {planned}");
+        // A Raft log takes a finding without a range for a lost end.
+        let is_reported = |path: &PathBuf| {
+            planned
+                .findings
+                .iter()
+                .any(|damage| damage.path == *path && damage.records.as_ref().is_some_and(Range::is_empty))
+        };
+        assert!(paths.iter().all(is_reported), "{case}: {planned}");
     }
 }
 

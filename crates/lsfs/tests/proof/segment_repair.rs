@@ -129,3 +129,18 @@ fn a_bad_tailer_in_a_torn_record_is_no_damage() {
     disk.flip_bit(&segment(0), 8 * (3 * 512 + 100)).unwrap();
     assert_eq!(damage(), []);
 }
+
+#[test]
+fn a_cut_at_the_start_of_a_segment_rewrites_its_damaged_file_header() {
+    let disk = SimDisk::new(1);
+    let stream = open(&disk, 1);
+    stream.append(1, b"kept").unwrap();
+    stream.rotate().unwrap();
+    stream.append_batch(&[(1, [7; 400]); 3]).unwrap();
+    stream.close().unwrap();
+    for byte in [45, 512 + 200] {
+        disk.flip_bit(&segment(1), 8 * byte).unwrap();
+    }
+    plan(&sim_env(&disk, 2), DIR, RepairMode::Cut).unwrap().apply().unwrap();
+    assert_eq!(open(&disk, 3).append(1, b"next").unwrap(), 1);
+}
