@@ -155,6 +155,7 @@ fn a_newer_version_asks_for_a_newer_program() {
         for command in ["record", "cat", "inspect", "verify"] {
             lsfs!(command, &dir).input(b"three").expect(3).says(&["format version 200", "newer"]);
         }
+        lsfs!("repair", "--yes", &dir).run().expect(3).says(&["format version 200", "newer"]);
         assert_eq!(contents(&dir), before, "a newer {name} is not touched");
     }
 }

@@ -82,6 +82,29 @@ fn every_way_into_a_node_replays_its_journal() {
 }
 
 #[test]
+fn a_repair_that_only_replays_the_journal_reports_the_damage_that_remains() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let (running, address) = start(&data);
+    produce(&address, 0..20);
+    stop(running);
+    let (running, address) = start(&data);
+    (1..3).for_each(|round| produce(&address, 20 * round..20 * round + 20));
+    kill(running);
+    let partition = data.join("topics/orders-1/0");
+    zero_the_end(&partition);
+    let segment = &files_with(&partition.join("entries"), "seg")[0];
+    let mut bytes = fs::read(segment).unwrap();
+    bytes[10 << 10] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    lsfs!("repair", &partition, "--yes")
+        .run()
+        .expect(4)
+        .says(&["the journal is replayed", "run the repair again"]);
+    lsfs!("verify", &data).run().expect(4);
+    lsfs!("repair", &partition, "--yes").run().expect(0).prints(&["repaired"]);
+}
+
+#[test]
 fn a_log_that_is_only_in_the_journal_is_reported_and_restored() {
     for parts in [&["state"][..], &["entries"], &["state", "entries"]] {
         let (_scratch, data) = Scratch::with_path("data");
