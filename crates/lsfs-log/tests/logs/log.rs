@@ -262,3 +262,15 @@ fn every_close_returns_with_the_directory_free() {
         close_at_once("/d/lock", open, |log| log.close().unwrap());
     }
 }
+
+#[test]
+fn a_block_log_without_manifests_is_corrupt_and_not_absent() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = Log::open(dir.path(), LogOptions { store: StoreKind::Block, ..LogOptions::default() }).unwrap();
+    log.append(1, b"kept").unwrap();
+    log.close().unwrap();
+    for name in ["manifest.a", "manifest.b"] {
+        std::fs::remove_file(dir.path().join(name)).unwrap();
+    }
+    assert!(Log::open_read_only(dir.path()).is_err_and(|error| error.is_corruption()));
+}

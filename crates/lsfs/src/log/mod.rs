@@ -19,6 +19,7 @@ pub use backend::{Durability, LogRecords, LogSegment, StorageBackend, StoreKind}
 pub use cleanup::{DroppedSegment, LocalFileSystem, StorageCleanup};
 pub use mmap_store::{MmapInfo, MmapSegmentInfo, inspect_mmap, is_mmap_log, verify_mmap};
 
+use crate::stream::recovery::refuse_orphans;
 use crate::{Env, Error, Record, RecordStream, Result, StreamOptions};
 
 use block_store::BlockStore;
@@ -360,6 +361,10 @@ pub fn store_in(env: &Env, dir: &Path) -> Result<Option<StoreKind>> {
         Err(error) => Err(Error::io("list", dir, error)),
         Ok(_) if is_mmap_log(env, dir)? => Ok(Some(StoreKind::Mmap)),
         Ok(_) if RecordStream::is_in(env, dir)? => Ok(Some(StoreKind::Block)),
+        // Its manifests are lost, which an open then reports.
+        Ok(_) if refuse_orphans(env, dir, None).is_err_and(|error| error.is_corruption()) => {
+            Ok(Some(StoreKind::Block))
+        }
         Ok(_) => Ok(None),
     }
 }
