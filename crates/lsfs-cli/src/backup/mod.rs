@@ -18,7 +18,8 @@ use lsfs::Env;
 use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, bytes_in_time, counted};
 use lsfs_terminal::{output, progress};
-use lsfs_tools::kinds::NODE;
+use lsfs_tools::journal::JOURNAL_DIR;
+use lsfs_tools::kinds::{self, NODE};
 use lsfs_tools::place;
 use proglog::node::{COPIED_FILE, files_of, only_stored};
 use proglog::raft::REPLACED_LOG_SUFFIX;
@@ -87,6 +88,10 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
             from.display()
         );
     }
+    let of_journal = match damage_of_journal(from)? {
+        Some(damage) if !args.keep_damaged => return Err(damage.into()),
+        damage => damage,
+    };
     let stop = StopRequest::install()?;
     let destination = Destination::claim(from, to)?;
     let bar = progress::bar("copying", plain::allocated_bytes(from));
@@ -105,6 +110,11 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
     progress(0).with_context(failed)?;
     destination.finish().with_context(|| format!("could not finish the backup in {}", to.display()))?;
 
+    if let Some(damage) = of_journal {
+        let made =
+            format!("the backup in {} was made, but may lack records even if it verifies", to.display());
+        return Err(anyhow::Error::from(damage).context(made));
+    }
     verified.with_context(|| {
         format!(
             "the backup in {0} was made, and is damaged; `lsfs verify {0}` lists all damage",
@@ -126,8 +136,7 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
     let files = files_of(&env, from)?;
     for part in &files.parts {
         // The copies of the partitions have all that the journal has.
-        let is_left_out =
-            *part == from.join(IDENTITY) || *part == from.join(lsfs_tools::journal::JOURNAL_DIR);
+        let is_left_out = *part == from.join(IDENTITY) || *part == from.join(JOURNAL_DIR);
         if !is_left_out && !files.logs.iter().any(|log| part.starts_with(log)) {
             logs.copy_part(part)?;
         }
@@ -165,6 +174,25 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
     bail!(
         "topics were created or deleted, or new transactions were compacted or deleted, during each of {PASSES_MAX} attempts; try again later"
     )
+}
+
+/// After a power failure, a damaged journal cannot tell what the partitions lack. A running node has replayed it.
+fn damage_of_journal(from: &Path) -> anyhow::Result<Option<DamageFound>> {
+    let (env, journal) = (Env::default(), from.join(JOURNAL_DIR));
+    if kinds::writer_of(from)?.is_some() || !journal.is_dir() {
+        return Ok(None);
+    }
+    let damage = match lsfs::verify(&env, &journal, |_| {}) {
+        Ok(report) => report.damage.into_iter().next().map(|damage| lsfs::Error::Corrupt(Box::new(damage))),
+        // A crash has interrupted its creation.
+        Err(lsfs::Error::NotFound { .. }) => None,
+        Err(error) if error.is_corruption() || error.is_foreign() => Some(error),
+        Err(error) => return Err(error.into()),
+    };
+    let advice = format!("first start the node, or run: lsfs repair {}", journal.display());
+    Ok(damage.map(|damage| {
+        DamageFound(format!("{damage}; partitions may lack writes that only the journal has; {advice}"))
+    }))
 }
 
 fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {

@@ -149,6 +149,31 @@ fn a_journal_without_its_manifest_is_reported_and_repaired() {
 }
 
 #[test]
+fn a_stopped_node_whose_journal_is_damaged_gives_no_sound_backup() {
+    for damage in ["lost manifests", "foreign manifests", "file header"] {
+        let (_scratch, data) = Scratch::with_path("data");
+        leave_the_end_of_60_to_the_journal(&data);
+        // As within a second of the last acknowledgement, nothing else knows where the partition ends.
+        fs::remove_dir_all(data.join("promises")).unwrap();
+        let (journal, copy) = (data.join("journal"), data.with_file_name("copy"));
+        let manifests = ["manifest.a", "manifest.b"].map(|name| journal.join(name));
+        let flip = |path: &PathBuf, byte: usize| {
+            let mut bytes = fs::read(path).unwrap();
+            bytes[byte] ^= 4;
+            fs::write(path, bytes).unwrap();
+        };
+        match damage {
+            "lost manifests" => manifests.iter().for_each(|path| fs::remove_file(path).unwrap()),
+            "foreign manifests" => manifests.iter().for_each(|path| flip(path, 0)),
+            _ => flip(&files_with(&journal, "seg")[0], 20),
+        }
+        lsfs!("backup", &data, &copy).run().expect(4).says(&["only the journal has", "lsfs repair"]);
+        assert!(!copy.join("node").exists(), "{damage}");
+        lsfs!("backup", &data, &copy, "--keep-damaged").run().expect(4).says(&["was made", "journal"]);
+    }
+}
+
+#[test]
 fn a_log_that_is_sound_but_shorter_than_its_promise_is_found_before_a_start() {
     let (_scratch, data) = Scratch::with_path("data");
     let (partition, old) = (with_only_saved_promises(&data), data.with_file_name("old"));
