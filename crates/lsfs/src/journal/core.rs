@@ -18,7 +18,7 @@ use super::options::JournalOptions;
 use super::parallel;
 use super::period::{BURST_BYTES_MIN, Period};
 use super::planted::JournalBug;
-use super::replay::Replay;
+use super::replay::{Replay, Replayed};
 use super::revocation::Revocations;
 use super::rounds::Rounds;
 use crate::env::Env;
@@ -96,12 +96,13 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Core {
-    /// Replays the stream, and starts the tasks.
+    /// Replays the stream, and starts the tasks. `on_damage` is called before damaged records are purged.
     pub(super) fn start(
         env: Env,
         dir: &Path,
         options: JournalOptions,
         stream: RecordStream,
+        on_damage: &mut dyn FnMut() -> Result<()>,
     ) -> Result<Arc<Core>> {
         let (rounds, debts, writing_back, held_bytes, limit_bytes, is_refusing, write_backs) =
             Default::default();
@@ -131,9 +132,12 @@ impl Core {
         *lock(&core.revocations.pending) =
             lock(&core.dirty_files).keys().map(|name| (Arc::clone(name), core.records().end)).collect();
         let stale = core.write_back_images("", || true);
-        let replayed = core.replay_patches(|name| !stale.contains_key(name))?;
+        let Replayed { streams, is_damaged } = core.replay_patches(|name| !stale.contains_key(name))?;
+        if is_damaged {
+            on_damage()?;
+        }
         let failed =
-            replayed.into_iter().filter(|(_, replayed)| replayed.is_err()).map(|(name, _)| name.into());
+            streams.into_iter().filter(|(_, replayed)| replayed.is_err()).map(|(name, _)| name.into());
         *lock(&core.debts) = failed.chain(stale.into_keys()).map(|name| (name, Debt::default())).collect();
         core.write_back_or_warn();
 
@@ -305,7 +309,7 @@ impl Core {
         if open.is_empty() {
             return busy;
         }
-        let mut replayed = self.replay_patches(|name| open.contains_key(name))?;
+        let mut replayed = self.replay_patches(|name| open.contains_key(name))?.streams;
         let settled =
             open.iter().map(|(name, debt)| replayed.remove(&**name).transpose().map(|_| settle(name, debt)));
         settled.fold(busy, Result::and)
@@ -337,7 +341,7 @@ impl Core {
         self.stream.first_index()..self.stream.durable_index()
     }
 
-    fn replay_patches(&self, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Result<bool>>> {
+    fn replay_patches(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Replayed> {
         self.replay().run(self.records(), |records| Ok(self.stream.iter(records)), is_wanted)
     }
 

@@ -75,6 +75,22 @@ impl Journal {
     /// # Errors
     /// As for [`RecordStream::open`], and [`Error::NotFound`] if the directory has a stream that is no journal.
     pub fn open(env: Env, dir: impl AsRef<Path>, options: JournalOptions) -> Result<Journal> {
+        Journal::open_reporting(env, dir, options, || Ok(()))
+    }
+
+    /// As [`Journal::open`], but calls `on_damage` at least once if the journal is damaged.
+    ///
+    /// After a power failure, any stream may then lack its last records and still look intact. The open removes the only sign of
+    /// that, so it calls `on_damage` first: use it to store that the streams are in doubt.
+    ///
+    /// # Errors
+    /// As for [`Journal::open`], and that of `on_damage`. The next open then calls it again.
+    pub fn open_reporting(
+        env: Env,
+        dir: impl AsRef<Path>,
+        options: JournalOptions,
+        mut on_damage: impl FnMut() -> Result<()>,
+    ) -> Result<Journal> {
         let dir = dir.as_ref();
         let of_stream = StreamOptions { segment_bytes: 32 << 20, cache_bytes: 0, ..StreamOptions::default() };
         let open = || RecordStream::open_in(env.clone(), dir, of_stream.clone());
@@ -82,6 +98,7 @@ impl Journal {
         let mut stream = open();
         if let Some(error) = stream.as_ref().err().filter(is_damage) {
             tracing::error!(%error, "a journal is damaged, and is repaired");
+            on_damage()?;
             stream =
                 repair::plan(&env, dir, RepairMode::Keep).and_then(|plan| plan.apply()).and_then(|_| open());
         }
@@ -90,7 +107,7 @@ impl Journal {
             env.disk.remove_dir_all(dir).map_err(|error| Error::io("remove", dir, error))?;
             stream = open();
         }
-        Core::start(env, dir, options, stream?).map(Journal)
+        Core::start(env, dir, options, stream?, &mut on_damage).map(Journal)
     }
 
     /// The streams and final data that lack something of the journal in `dir`, as after a power failure. It changes nothing, and finds
@@ -230,7 +247,7 @@ fn compare(env: &Env, dir: &Path, skips_unreadable: bool) -> Result<BTreeMap<Str
     let (records, read) = (reader.bounds()?, |records: std::ops::Range<u64>| reader.iter(records));
     let mut behind = replay.images(records.clone(), read)?;
     behind.retain(|_, files| files.are_behind());
-    let mut compared = replay.run(records, read, |name| !behind.contains_key(name))?;
+    let mut compared = replay.run(records, read, |name| !behind.contains_key(name))?.streams;
     compared.extend(behind.into_keys().map(|name| (name, Ok(true))));
     Ok(compared)
 }

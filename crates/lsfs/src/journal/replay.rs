@@ -34,6 +34,14 @@ pub(super) struct Replay<'a> {
     pub(super) given_up: Vec<Range<u64>>,
 }
 
+/// The result of replaying patches.
+pub(super) struct Replayed {
+    /// Whether each stream has lacked anything, or why it is still not whole.
+    pub(super) streams: BTreeMap<String, Result<bool>>,
+    /// Whether records of the journal were skipped. They may belong to any stream.
+    pub(super) is_damaged: bool,
+}
+
 /// Whether the error is damage that a replay passes.
 pub(super) fn is_skipped(error: &Error, skips_unreadable: bool) -> bool {
     (error.is_corruption() || error.is_foreign()) && (skips_unreadable || !error.is_unreadable())
@@ -145,14 +153,13 @@ impl Replay<'_> {
         Ok(dirty.collect())
     }
 
-    /// Replays the patches that verify among these records, for the streams that are wanted. Returns whether each of those has lacked
-    /// anything, or why it is still not whole.
+    /// Replays the patches that verify among these records, for the streams that are wanted.
     pub(super) fn run(
         &self,
         records: Range<u64>,
         read: impl Fn(Range<u64>) -> Result<Cursor>,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<BTreeMap<String, Result<bool>>> {
+    ) -> Result<Replayed> {
         let (mut backlogs, mut bytes) = (BTreeMap::<String, Backlog>::new(), 0);
         let damage = self.scan(records, read, |index, type_code, payload| {
             if type_code == IMAGES {
@@ -189,7 +196,7 @@ impl Replay<'_> {
             }
             (name, target.and_then(|target| target.map_or(Ok(false), |target| self.finish(target))))
         });
-        Ok(finished.into_iter().collect())
+        Ok(Replayed { streams: finished.into_iter().collect(), is_damaged })
     }
 
     /// Applies the records of a backlog.

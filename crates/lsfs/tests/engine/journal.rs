@@ -94,3 +94,54 @@ fn a_journal_takes_only_streams_beside_and_below_it() {
         assert!(matches!(journal.add(&stream), Err(Error::InvalidOption { .. })), "{outside}");
     }
 }
+
+#[test]
+fn damage_is_reported_until_the_report_succeeds() {
+    for damage in ["none", "record", "file header", "segment", "manifests", "listed as lost"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (live, copy) = (dir.path().join("live/journal"), dir.path().join("copy/journal"));
+        let journal = Journal::open(Env::default(), &live, JournalOptions::default()).unwrap();
+        let stream = journal.open_stream(lean(), live.with_file_name("a"), StreamOptions::default()).unwrap();
+        for _ in 0..20 {
+            let (done, acknowledged) = mpsc::channel();
+            stream.append_then(1, &[7; 3000], move |index| drop(done.send(index))).unwrap();
+            acknowledged.recv().unwrap().unwrap();
+        }
+        std::fs::create_dir_all(&copy).unwrap();
+        let segment = format!("{:020}.seg", 0);
+        for name in ["manifest.a", "manifest.b", &segment] {
+            std::fs::copy(live.join(name), copy.join(name)).unwrap();
+        }
+        let flip = |byte: usize| {
+            let mut bytes = std::fs::read(copy.join(&segment)).unwrap();
+            bytes[byte] ^= 1;
+            std::fs::write(copy.join(&segment), bytes).unwrap();
+        };
+        let remove = |name: &str| std::fs::remove_file(copy.join(name)).unwrap();
+        match damage {
+            "record" | "listed as lost" => flip(30_000),
+            "file header" => flip(20),
+            "segment" => remove(&segment),
+            "manifests" => ["manifest.a", "manifest.b"].into_iter().for_each(remove),
+            _ => {}
+        }
+        if damage == "listed as lost" {
+            lsfs::repair::plan(&Env::default(), &copy, lsfs::repair::RepairMode::Keep)
+                .unwrap()
+                .apply()
+                .unwrap();
+        }
+        let reports = |succeeds: bool| {
+            let mut is_reported = false;
+            let opened = Journal::open_reporting(Env::default(), &copy, JournalOptions::default(), || {
+                is_reported = true;
+                if succeeds { Ok(()) } else { Err(Error::io("store", &copy, std::io::Error::other("full"))) }
+            });
+            assert_eq!(opened.is_ok(), succeeds || !is_reported, "{damage}: {opened:?}");
+            opened.into_iter().for_each(|journal| journal.close().unwrap());
+            is_reported
+        };
+        let is_damaged = damage != "none";
+        assert_eq!([false, true, true].map(reports), [is_damaged, is_damaged, false], "{damage}");
+    }
+}
