@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use lsfs::{Corruption, Env, Journal, JournalOptions};
 pub use proglog_node::node::JOURNAL_DIR;
-use proglog_node::node::is_node;
+use proglog_node::node::{TOPICS_DIR, is_in_use, is_node, mark_partitions, replay_journal_with};
 
 use crate::planned::{Planned, RepairReport};
 use crate::report::Damage;
@@ -37,6 +37,38 @@ pub fn lacking(dir: &Path) -> anyhow::Result<Vec<Damage>> {
     Ok(behind.iter().filter_map(finding).collect())
 }
 
+/// The first damage in the journal of a stopped node. With such a journal, [`lacking`] cannot find all that the partitions lack.
+#[doc(hidden)]
+pub fn first_damage(node: &Path) -> anyhow::Result<Option<Damage>> {
+    let (env, path) = (Env::default(), node.join(JOURNAL_DIR));
+    if is_in_use(&env, node) || !path.is_dir() {
+        return Ok(None);
+    }
+    let damage = match lsfs::verify(&env, &path, |_| {}) {
+        Ok(report) => report.damage.into_iter().next(),
+        // A crash has interrupted its creation.
+        Err(lsfs::Error::NotFound { .. }) => None,
+        Err(lsfs::Error::Corrupt(damage)) => Some(*damage),
+        Err(error) if error.is_corruption() || error.is_foreign() => {
+            Some(Corruption { path, position: 0, records: None, reason: error.to_string() })
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(damage.as_ref().map(Damage::from))
+}
+
+/// Call it before damage in `dir` is repaired. If that is a node's journal, it notes that the partitions may have lost records,
+/// which nothing shows afterwards.
+#[doc(hidden)]
+pub fn before_repair(dir: &Path) -> anyhow::Result<()> {
+    if let Some(node) = node_of(dir)
+        && dir.canonicalize()? == node.join(JOURNAL_DIR)
+    {
+        mark_partitions(&Env::default(), &node, None)?;
+    }
+    Ok(())
+}
+
 /// The repair of those partitions, if there are any. Any other would give up what the journal has.
 pub fn plan_replay(dir: &Path) -> anyhow::Result<Option<Planned>> {
     let Some(node) = node_of(dir) else { return Ok(None) };
@@ -44,6 +76,10 @@ pub fn plan_replay(dir: &Path) -> anyhow::Result<Option<Planned>> {
     let unreadable = Journal::unreadable(&Env::default(), &node.join(JOURNAL_DIR));
     let mut damage = lacking(dir)?;
     damage.extend(unreadable.iter().map(Damage::from));
+    // The repair of a partition would give up records that are still in a damaged journal.
+    if unreadable.is_empty() && dir.canonicalize()?.starts_with(node.join(TOPICS_DIR)) {
+        damage.extend(first_damage(&node)?);
+    }
     if damage.is_empty() {
         return Ok(None);
     }
@@ -53,6 +89,6 @@ pub fn plan_replay(dir: &Path) -> anyhow::Result<Option<Planned>> {
     let report = RepairReport::new(dir, damage, vec![step]);
     let mut options = JournalOptions::default();
     options.skips_unreadable = !unreadable.is_empty();
-    let apply = move || Ok(Journal::open(Env::default(), node.join(JOURNAL_DIR), options)?.close()?);
+    let apply = move || Ok(replay_journal_with(&Env::default(), &node, options, None)?);
     Ok(Some(Planned { report, apply: Box::new(apply) }))
 }

@@ -121,7 +121,7 @@ pub mod node {
     #[doc(hidden)]
     pub use proglog_node::node::{
         BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, BackupCut, BackupMetadata, COPIED_FILE,
-        NotedEnd, stored_tables,
+        NotedEnd, is_journal_missing, mark_partitions, stored_tables,
     };
 }
 

@@ -19,9 +19,9 @@ use lsfs_terminal::stop::StopRequest;
 use lsfs_terminal::summary::{Stopwatch, bytes_in_time, counted};
 use lsfs_terminal::{output, progress};
 use lsfs_tools::journal::JOURNAL_DIR;
-use lsfs_tools::kinds::{self, NODE};
+use lsfs_tools::kinds::NODE;
 use lsfs_tools::place;
-use proglog::node::{COPIED_FILE, files_of, only_stored};
+use proglog::node::{COPIED_FILE, files_of, is_in_use, is_journal_missing, mark_partitions, only_stored};
 use proglog::raft::REPLACED_LOG_SUFFIX;
 use proglog::tier::OWN_STORE_DIR;
 use serde::Serialize;
@@ -103,6 +103,10 @@ pub(crate) fn run(args: &BackupArgs) -> anyhow::Result<()> {
     let copied = copy(from, destination.workplace(), &progress);
     bar.finish_and_clear();
     let partitions = copied.with_context(failed)?;
+    if of_journal.is_some() {
+        // So that a restored node reports it, too.
+        mark_partitions(&Env::default(), destination.workplace(), None).with_context(failed)?;
+    }
     let verified = match verify(from, destination.workplace()) {
         Err(error) if args.keep_damaged && error.is::<DamageFound>() => Err(error),
         verified => Ok(verified.with_context(failed)?),
@@ -176,23 +180,18 @@ fn copy(from: &Path, to: &Path, progress: Progress<'_>) -> anyhow::Result<u64> {
     )
 }
 
-/// After a power failure, a damaged journal cannot tell what the partitions lack. A running node has replayed it.
+/// After a power failure, a damaged or missing journal cannot tell what the partitions lack. A running node has replayed it.
 fn damage_of_journal(from: &Path) -> anyhow::Result<Option<DamageFound>> {
     let (env, journal) = (Env::default(), from.join(JOURNAL_DIR));
-    if kinds::writer_of(from)?.is_some() || !journal.is_dir() {
-        return Ok(None);
-    }
-    let damage = match lsfs::verify(&env, &journal, |_| {}) {
-        Ok(report) => report.damage.into_iter().next().map(|damage| lsfs::Error::Corrupt(Box::new(damage))),
-        // A crash has interrupted its creation.
-        Err(lsfs::Error::NotFound { .. }) => None,
-        Err(error) if error.is_corruption() || error.is_foreign() => Some(error),
-        Err(error) => return Err(error.into()),
+    let (damage, advice) = match lsfs_tools::journal::first_damage(from)? {
+        Some(damage) => (damage.to_string(), format!("run: lsfs repair {}", journal.display())),
+        None if is_journal_missing(&env, from) && !is_in_use(&env, from) => {
+            (format!("{} is missing", journal.display()), "put it back".to_string())
+        }
+        None => return Ok(None),
     };
-    let advice = format!("first start the node, or run: lsfs repair {}", journal.display());
-    Ok(damage.map(|damage| {
-        DamageFound(format!("{damage}; partitions may lack writes that only the journal has; {advice}"))
-    }))
+    let risk = "partitions may lack writes that only the journal has";
+    Ok(Some(DamageFound(format!("{damage}; {risk}; first start the node, or {advice}"))))
 }
 
 fn verify(from: &Path, copy: &Path) -> anyhow::Result<()> {

@@ -173,6 +173,106 @@ fn a_stopped_node_whose_journal_is_damaged_gives_no_sound_backup() {
     }
 }
 
+/// Imitates a power failure right after record 20 was acknowledged: only the journal knows of it. Returns the journal's segment,
+/// and the position of that record in it.
+fn lose_power_after_21(data: &Path) -> (PathBuf, usize) {
+    let (saved, old) = (data.join("promises/saved"), data.with_file_name("saved"));
+    let (running, address) = start(data);
+    produce(&address, 0..20);
+    stop(running);
+    copy_files(&saved, &old);
+    let (running, address) = start(data);
+    produce(&address, 20..21);
+    // Later records of the journal tell its damage from a torn write.
+    (0..3).for_each(|_| drop(at(&address, "produce other").input(&[b'x'; 5000]).expect(0)));
+    kill(running);
+    fs::remove_dir_all(data.join("promises")).unwrap();
+    fs::create_dir(data.join("promises")).unwrap();
+    fs::rename(old, saved).unwrap();
+    let find_20 = |segment: &Path| {
+        let bytes = fs::read(segment).unwrap();
+        (bytes.windows(8).position(|window| window == b"20      ").unwrap(), bytes)
+    };
+    let segment = &files_with(&data.join("topics/orders-1/0/entries"), "seg")[0];
+    let (position, mut bytes) = find_20(segment);
+    bytes[position / 4096 * 4096..].fill(0);
+    fs::write(segment, bytes).unwrap();
+    let segment = files_with(&data.join("journal"), "seg").pop().unwrap();
+    let position = find_20(&segment).0;
+    (segment, position)
+}
+
+#[test]
+fn read_only_commands_do_not_create_a_missing_journal() {
+    let (_scratch, data) = Scratch::with_path("data");
+    lose_power_after_21(&data);
+    let (journal, moved) = (data.join("journal"), data.with_file_name("moved"));
+    fs::rename(&journal, &moved).unwrap();
+    lsfs!("proglog", "fsck", &data).run();
+    lsfs!("cluster", "rescue", &data).run().expect(0);
+    assert!(!journal.exists());
+}
+
+#[test]
+fn a_power_failure_with_an_intact_journal_loses_nothing() {
+    let (_scratch, data) = Scratch::with_path("data");
+    lose_power_after_21(&data);
+    let (running, address) = start(&data);
+    until_ready(&address);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..21));
+    at(&address, "cluster losses").run().expect(0);
+    stop(running);
+}
+
+#[test]
+fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
+    let by_way = ["start", "repair of the journal", "repair of the partition", "fsck", "rescue"];
+    let by_damage = [
+        ("segment", "start"),
+        ("segment", "repair of the journal"),
+        ("all", "start"),
+        ("all", "rescue"),
+        ("all", "backup"),
+    ];
+    for (damage, way) in by_way.map(|way| ("record", way)).into_iter().chain(by_damage) {
+        eprintln!("{damage}, {way}");
+        let (_scratch, data) = Scratch::with_path("data");
+        let (segment, position) = lose_power_after_21(&data);
+        match damage {
+            "segment" => fs::remove_file(segment).unwrap(),
+            "all" => fs::remove_dir_all(data.join("journal")).unwrap(),
+            _ => {
+                let mut bytes = fs::read(&segment).unwrap();
+                bytes[position] ^= 1;
+                fs::write(segment, bytes).unwrap();
+            }
+        }
+        match way {
+            "start" => {}
+            "backup" => {
+                let copy = data.with_file_name("copy");
+                lsfs!("backup", &data, &copy).run().expect(4).says(&["only the journal has"]);
+                lsfs!("backup", &data, &copy, "--keep-damaged").run().expect(4).says(&["was made"]);
+                fs::remove_dir_all(&data).unwrap();
+                fs::rename(copy, &data).unwrap();
+            }
+            "fsck" => drop(lsfs!("proglog", "fsck", &data).run()),
+            "rescue" => drop(lsfs!("cluster", "rescue", &data, "--yes").run().expect(0)),
+            _ => {
+                let part = data.join(if way.ends_with("journal") { "journal" } else { "topics/orders-1/0" });
+                lsfs!("repair", &part, "--yes").run().expect(0);
+            }
+        }
+        let (running, address) = start(&data);
+        until_ready(&address);
+        assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..20));
+        let report = "orders/0 may have lost records from offset 20 on";
+        at(&address, "cluster losses").run().expect(1).prints(&[report]);
+        at(&address, "status").run().expect(1).prints(&[report]);
+        stop(running);
+    }
+}
+
 #[test]
 fn a_log_that_is_sound_but_shorter_than_its_promise_is_found_before_a_start() {
     let (_scratch, data) = Scratch::with_path("data");

@@ -9,7 +9,8 @@ use lsfs::Env;
 pub const DEFAULT_TOPIC: &str = "default";
 /// Names in the directory of a node.
 pub(super) const META_DIR: &str = "meta";
-pub(super) const TOPICS_DIR: &str = "topics";
+#[doc(hidden)]
+pub const TOPICS_DIR: &str = "topics";
 /// In the directory of a topic that is being removed: what is left there is no damage.
 pub(super) const DELETED_FILE: &str = "deleted";
 pub(super) const NODE_DIR: &str = "node";

@@ -61,7 +61,7 @@ pub use admin::topics::TopicFault;
 pub use deprecated::AppendFault;
 pub use layout::{
     BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR,
-    JOURNAL_DIR, OBSERVERS_DIR, partition_of,
+    JOURNAL_DIR, OBSERVERS_DIR, TOPICS_DIR, partition_of,
 };
 pub use membership::META_VOTERS;
 pub use membership::Membership;
@@ -72,7 +72,8 @@ pub use offline::files::{
     short_logs,
 };
 pub use offline::former_ends::{clamp_to_former_ends, stored_restores};
-pub use offline::logs::{open_repaired, open_stopped, replay_journal};
+pub use offline::journal::{is_journal_missing, mark_partitions, replay_journal, replay_journal_with};
+pub use offline::logs::{open_repaired, open_stopped};
 pub use offline::recovery::{RecoveredPartition, Recovery, stored_tables};
 pub use offline::rescue::{leave_old_cluster, rewind_readers};
 pub use options::{ClusterOptions, NodeError, NodeOptions};

@@ -158,9 +158,14 @@ pub(super) async fn open_replicas(
     let storage = {
         let (env, dir) = (env.clone(), dir.clone());
         let has_other_nodes = peers.as_ref().is_some_and(|peers| peers.contacts().len() > 1);
-        let meta = Arc::clone(&meta);
-        blocking(move || Storage::open(env, &dir, has_other_nodes && !meta.may_have_only_replica())).await?
+        let (meta, groups) = (Arc::clone(&meta), Arc::clone(&local_groups));
+        blocking(move || Storage::open(env, &dir, &groups, has_other_nodes && !meta.may_have_only_replica()))
+            .await?
     };
+    if peers.is_none() {
+        let (env, groups) = (env.clone(), Arc::clone(&local_groups));
+        blocking(move || groups.report_suspected_losses(&env, |group| group != META_GROUP)).await?;
+    }
     let partitions = Partitions::new(
         storage,
         dir.join(TOPICS_DIR),

@@ -9,7 +9,7 @@ use proglog_wire::batch::Producer;
 use tokio::time::{sleep, timeout};
 
 use super::clients::batch_of;
-use super::damage::{Damage, META, partition_dir};
+use super::damage::{Damage, JOURNAL, META, partition_dir};
 use super::machine::{ask, start, stop_by};
 use super::storage::Trial;
 use super::{NODES, PATIENCE, TOPIC, run_with};
@@ -56,6 +56,24 @@ fn a_zeroed_end_does_not_outvote_the_sound_copy() {
             assert_eq!(trial.write_for(2 * SECOND).await, 0);
             trial.start(1);
             assert_eq!(trial.check(false, false).await, 0);
+        });
+    }
+}
+
+#[test]
+fn a_replica_whose_journal_is_lost_does_not_outvote_the_sound_copy() {
+    for damage in [Damage::MissingAll, Damage::CutSegment] {
+        with_records(Duration::ZERO, async move |trial| {
+            stop_by(&trial.world, 3, KILL);
+            sleep(2 * SECOND).await;
+            // Too short for a save of the promises.
+            assert!(trial.write_for(SECOND / 20).await > 0);
+            [1, 2].into_iter().for_each(|machine| stop_by(&trial.world, machine, POWER));
+            trial.harm(2, &[0, 1], |disk, choices| damage.strike(disk, JOURNAL, choices));
+            [2, 3].into_iter().for_each(|machine| trial.start(machine));
+            assert_eq!(trial.write_for(5 * SECOND).await, 0, "{damage:?}");
+            trial.start(1);
+            assert_eq!(trial.check(false, false).await, 0, "{damage:?}");
         });
     }
 }

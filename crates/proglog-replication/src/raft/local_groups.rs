@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::driver::Drivers;
 use super::liveness::pings::Pings;
 use super::recovery::ledger::Ledger;
-use super::recovery::losses::{Loss, Losses};
+use super::recovery::losses::{Cause, Loss, Losses};
+use super::recovery::promise::Trust;
 use super::recovery::standing::{Detail, Standing, Standings};
 use super::service::LocalGroup;
 use super::throttle::Throttles;
@@ -80,6 +81,24 @@ impl LocalGroups {
             self.take_preferred_leader(number);
         }
         self.ledger.forget(is_gone, |env, group, term| self.losses.drop_remains(env, group, term, true));
+    }
+
+    /// Lists the losses that the ledger suspects, for logs that run without replication and so never read it. Their saved
+    /// offsets may be old, which only widens a loss.
+    #[doc(hidden)]
+    pub fn report_suspected_losses(
+        &self,
+        env: &lsfs::Env,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> lsfs::Result<()> {
+        for group in self.ledger.groups().into_iter().filter(|group| is_wanted(*group)) {
+            let promise = self.ledger.promise(group);
+            if promise.get().trust == Trust::Blind {
+                self.losses.note(Loss::new(env, group, Cause::Damage, promise.get().next_offset, None))?;
+                promise.change(|promised| promised.trust = Trust::Unsure);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn note(self: &Arc<Self>, loss: Loss) -> lsfs::Result<()> {

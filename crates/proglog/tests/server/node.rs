@@ -61,6 +61,23 @@ async fn a_deleted_topic_takes_its_files_along_and_a_new_one_begins_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_cluster_reports_a_missing_journal_until_that_is_cleared() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::open(options(dir.path(), None)).await.unwrap();
+    append(&node, "default", b"one").await;
+    node.stop().await.unwrap();
+    drop(node);
+    std::fs::remove_dir_all(dir.path().join("journal")).unwrap();
+    for expected in [&["default"][..], &[]] {
+        let node = Node::open(options(dir.path(), None)).await.unwrap();
+        let losses = node.admin().health_now().losses;
+        assert_eq!(Vec::from_iter(losses.iter().map(|loss| &*loss.topic)), expected);
+        node.admin().clear_losses().await.unwrap();
+        node.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_of_somebody_else_is_refused() {
     let foreign = tempfile::tempdir().unwrap();
     std::fs::write(foreign.path().join("thesis.txt"), "x").unwrap();

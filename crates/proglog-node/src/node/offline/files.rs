@@ -47,23 +47,7 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
     }
     let identity = saved.map(|saved| Identity::decode(&saved.bytes)).transpose().map_err(io::Error::other)?;
     let mut groups = vec![dir.join(META_DIR)];
-    let topics = dir.join(TOPICS_DIR);
-    let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
-    names.retain(|name| !is_system_dir(name));
-    names.sort_unstable();
-    for topic in names.into_iter().map(|name| topics.join(name)) {
-        if env.disk.exists(&topic.join(DELETED_FILE)) {
-            continue;
-        }
-        let mut partitions = match env.disk.list_dirs(&topic) {
-            // The node has deleted it meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            listed => listed?,
-        };
-        partitions.retain(|name| !is_system_dir(name));
-        partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
-        groups.extend(partitions.into_iter().map(|name| topic.join(name)));
-    }
+    groups.extend(partition_logs(env, dir)?);
     let of_groups = groups.iter().flat_map(|group| {
         let checkpoint = Some(group.join(CHECKPOINT_DIR)).filter(|checkpoint| env.disk.exists(checkpoint));
         std::iter::once(group.clone()).chain(checkpoint)
@@ -93,6 +77,29 @@ pub fn files_of(env: &Env, dir: &Path) -> io::Result<NodeFiles> {
         .chain(of_groups)
         .collect();
     Ok(NodeFiles { identity, parts, logs: groups })
+}
+
+/// The directories of a node's partitions, without those of deleted topics.
+pub(super) fn partition_logs(env: &Env, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = Vec::new();
+    let topics = dir.join(TOPICS_DIR);
+    let mut names = if env.disk.exists(&topics) { env.disk.list_dirs(&topics)? } else { Vec::new() };
+    names.retain(|name| !is_system_dir(name));
+    names.sort_unstable();
+    for topic in names.into_iter().map(|name| topics.join(name)) {
+        if env.disk.exists(&topic.join(DELETED_FILE)) {
+            continue;
+        }
+        let mut partitions = match env.disk.list_dirs(&topic) {
+            // The node has deleted it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            listed => listed?,
+        };
+        partitions.retain(|name| !is_system_dir(name));
+        partitions.sort_unstable_by_key(|name| name.parse::<u32>().ok());
+        logs.extend(partitions.into_iter().map(|name| topic.join(name)));
+    }
+    Ok(logs)
 }
 
 /// The partitions that a node has had and lacks, by the numbers of their logs, with their directories within its own. `*` stands for the name

@@ -2,19 +2,8 @@
 
 use std::path::Path;
 
-use lsfs::{Env, Journal, JournalOptions};
+use lsfs::Env;
 use lsfs_raft::{LogOptions, RaftLog};
-
-use crate::node::layout::JOURNAL_DIR;
-
-/// Gives the partitions of a stopped node what only its journal has. This comes before any of them is opened or repaired.
-pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
-    let dir = node_dir.join(JOURNAL_DIR);
-    if !env.disk.exists(&dir) {
-        return Ok(());
-    }
-    Journal::open(env.clone(), dir, JournalOptions::default())?.close()
-}
 
 /// Opens a log of a stopped node as it is.
 pub fn open_stopped(env: &Env, dir: &Path) -> lsfs_raft::Result<RaftLog> {

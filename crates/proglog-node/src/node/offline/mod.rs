@@ -4,6 +4,7 @@ pub(super) mod backup_cut;
 mod evidence;
 pub(super) mod files;
 pub(super) mod former_ends;
+pub(super) mod journal;
 pub(super) mod logs;
 pub(super) mod recovery;
 pub(super) mod rescue;

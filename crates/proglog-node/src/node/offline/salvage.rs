@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use lsfs::{Env, StreamOptions};
+use lsfs::{Env, JournalOptions, StreamOptions};
 use lsfs_raft::{LogOptions, RaftLog};
 use proglog_replication::raft::{GroupError, LocalGroups, LogFragment, SalvagedLog, State, unreadable};
 
 use super::evidence::{StoppedPartitions, topic_folders};
-use super::logs::{open_repaired, replay_journal};
+use super::journal::replay_journal_with;
+use super::logs::open_repaired;
 use crate::meta::{Evidence, FIRST_NODE, Replayed, Rollback, salvage};
 use crate::node::layout::{COPIED_FILE, META_DIR, META_GROUP, partition_of};
 use crate::node::membership::contacts::read_contacts;
@@ -94,7 +95,7 @@ impl StoppedNode<'_> {
         let rollback = found.tail.first().map(|_| Rollback::Restored);
         if rollback.is_some() {
             stamp::renew(env, dir, rollback);
-            replay_journal(env, dir)?;
+            replay_journal_with(env, dir, JournalOptions::default(), Some(groups))?;
             let folders = &topic_folders(env, dir, 0).map_err(failed)?;
             let logs = &StoppedPartitions { node_dir: dir, folders, env };
             let contacts = read_contacts(env, dir);

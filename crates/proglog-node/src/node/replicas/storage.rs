@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use lsfs::{Env, Journal, JournalOptions};
 use proglog_partition::partition::Partition;
-use proglog_replication::raft::{GroupError, GroupOptions, Replication};
+use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use proglog_wire::threads::{blocking, is_simulated};
 
-use crate::node::layout::JOURNAL_DIR;
+use crate::node::offline::journal::open_journal;
 
 #[derive(Clone)]
 pub(crate) struct Storage {
@@ -40,7 +40,7 @@ impl Storage {
     /// Replays the journal of the node in this directory, whose lock the caller has.
     ///
     /// Unless every partition has another replica to heal from, only `lsfs repair` lets it pass unreadable sectors.
-    pub(crate) fn open(env: Env, dir: &Path, can_heal: bool) -> lsfs::Result<Storage> {
+    pub(crate) fn open(env: Env, dir: &Path, groups: &LocalGroups, can_heal: bool) -> lsfs::Result<Storage> {
         let (held, mut options) = (env.hold(dir)?, JournalOptions::default());
         options.skips_unreadable = can_heal;
         if is_simulated() {
@@ -50,7 +50,7 @@ impl Storage {
         } else {
             options.schedule = after_ready_tasks;
         }
-        let journal = Journal::open(held.clone(), dir.join(JOURNAL_DIR), options)?;
+        let journal = open_journal(&held, dir, options, groups)?;
         let lean = journal.attach(Env { disk: held.disk.lean().unwrap_or(held.disk), ..held });
         Ok(Storage { env, lean, journal })
     }

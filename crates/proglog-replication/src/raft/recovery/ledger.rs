@@ -40,6 +40,9 @@ struct Saved {
     /// A peer has known a newer directory, and not all replicas have recovered from that. The saved ticks no longer show it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_old: bool,
+    /// The node has had a journal. Without this, a missing one may be that of an older release or of a backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_journal: bool,
 }
 
 #[derive(Default)]
@@ -56,6 +59,7 @@ struct Book {
     has_lost_ticks: bool,
     /// A peer has known a newer directory.
     is_old: bool,
+    has_journal: bool,
 }
 
 fn page_in(dir: &Path, group: u64) -> PathBuf {
@@ -79,6 +83,12 @@ pub fn promised_ends(env: &Env, node_dir: &Path) -> BTreeMap<u64, u64> {
         .into_iter()
         .map(|(group, promised)| (group, promised.held.next.min(promised.committed.next)))
         .collect()
+}
+
+/// Whether the node in this directory has had a journal. Takes no lock.
+pub fn expects_journal(env: &Env, node_dir: &Path) -> bool {
+    Notes::peek::<Saved>(env, &node_dir.join(PROMISES_DIR).join(SAVED_DIR))
+        .is_some_and(|saved| saved.has_journal)
 }
 
 /// Whether a log's promise was written into this very file since the machine has started. Takes no lock.
@@ -125,6 +135,7 @@ impl Ledger {
             peers: saved.peers.clone(),
             unmet: saved.peers.keys().copied().collect(),
             is_old: saved.is_old,
+            has_journal: saved.has_journal,
             ..Book::default()
         };
         *lock(&ledger.saved) = Some((notes, saved));
@@ -159,8 +170,24 @@ impl Ledger {
         })
     }
 
+    /// Durably notes that these logs may have lost their last writes. An exact promise shows such a loss by itself, but one that was
+    /// saved before a power failure may be too old for that.
+    pub fn suspect_loss(&self, groups: impl IntoIterator<Item = u64>) -> lsfs::Result<()> {
+        for promise in groups.into_iter().map(|group| self.promise(group)) {
+            if promise.get().trust == Trust::Unsure {
+                promise.change(|promised| promised.trust = Trust::Blind);
+            }
+        }
+        self.save()
+    }
+
+    /// Notes that the node has a journal. The next save stores that.
+    pub fn expect_journal(&self) {
+        lock(&self.book).has_journal = true;
+    }
+
     /// The logs that have a promise.
-    fn groups(&self) -> Vec<u64> {
+    pub(crate) fn groups(&self) -> Vec<u64> {
         lock(&self.book).logs.keys().copied().collect()
     }
 
@@ -186,9 +213,9 @@ impl Ledger {
         };
         let asked = self.asked.load(SeqCst);
         // The ticks first: one that was taken over from a peer must not be saved without the doubts that came with it.
-        let (mut peers, logs, is_old) = {
+        let (mut peers, logs, is_old, has_journal) = {
             let book = lock(&self.book);
-            (book.peers.clone(), book.logs.clone(), book.is_old)
+            (book.peers.clone(), book.logs.clone(), book.is_old, book.has_journal)
         };
         let logs: BTreeMap<_, _> =
             logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
@@ -203,7 +230,7 @@ impl Ledger {
                     u64::from(book.confirmed.get(peer) == Some(&ticks.told) && book.due.remove(peer));
             }
         }
-        let now = Saved { logs, peers, is_old };
+        let now = Saved { logs, peers, is_old, has_journal };
         if now != *last {
             notes.save(&now)?;
             for (peer, ticks) in &mut lock(&self.book).peers {
@@ -295,6 +322,20 @@ mod tests {
             assert_eq!(serde_json::to_string(&saved).unwrap(), golden);
             assert!(serde_json::from_str::<Saved>(golden).unwrap() == saved, "{golden}");
         }
+    }
+
+    #[test]
+    fn a_journal_is_expected_once_that_is_stored() {
+        let env = sim_env(&SimDisk::new(1), 1);
+        let ledger = Ledger::open(&env, "/node".as_ref()).unwrap();
+        ledger.promise(7).change(|promised| promised.held.next = 5);
+        ledger.save().unwrap();
+        assert!(!expects_journal(&env, "/node".as_ref()), "as in a backup by 189bf7f");
+        ledger.expect_journal();
+        ledger.close().unwrap();
+        assert!(expects_journal(&env, "/node".as_ref()));
+        let golden = r#"{"logs":{},"peers":{},"has_journal":true}"#;
+        assert_eq!(serde_json::to_string(&Saved { has_journal: true, ..Saved::default() }).unwrap(), golden);
     }
 
     #[test]

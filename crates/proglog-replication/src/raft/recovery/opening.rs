@@ -265,7 +265,7 @@ impl Opening {
         let is_damaged = lost_end.is_some()
             || opened.has_lost_end
             || mark.as_ref().is_some_and(|mark| mark != SHORT || is_unknown)
-            || is_unknown && end.next == 0
+            || end.next == 0 && (is_unknown || promised.trust == Trust::Blind && mark.is_none())
             || (end < promised.held || log.term()? < promised.term) && !Bug::BelievesItsLog.is_planted();
         // While a log is filled, its first entries may name this node as the only member.
         let is_only = end.next > 0

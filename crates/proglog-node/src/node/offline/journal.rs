@@ -1,0 +1,76 @@
+//! Replays the journal of a node whose partitions are closed.
+//!
+//! After a power failure, a damaged or missing journal may have held the last records of any partition, and the saved promises
+//! may be too old to show that. So the partitions are marked in the ledger before the damage is removed. Each then heals from
+//! its replicas, or reports a possible loss.
+
+use std::io;
+use std::path::Path;
+
+use lsfs::{Env, Journal, JournalOptions};
+use proglog_replication::raft::{LocalGroups, expects_journal, promised_groups};
+
+use super::files::partition_logs;
+use crate::node::layout::{COPIED_FILE, JOURNAL_DIR, META_GROUP, group_of, place_of_dir};
+
+/// Gives the partitions of a stopped node what only its journal has. This comes before any of them is opened or repaired.
+pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
+    replay_journal_with(env, node_dir, JournalOptions::default(), None)
+}
+
+/// As [`replay_journal`]. `groups` is as for [`mark_partitions`]. A missing journal is not created, so that it can be put back.
+#[doc(hidden)]
+pub fn replay_journal_with(
+    env: &Env,
+    node_dir: &Path,
+    options: JournalOptions,
+    groups: Option<&LocalGroups>,
+) -> lsfs::Result<()> {
+    let dir = node_dir.join(JOURNAL_DIR);
+    if !env.disk.exists(&dir) || is_journal_missing(env, node_dir) {
+        return Ok(());
+    }
+    Journal::open_reporting(env.clone(), dir, options, || mark_partitions(env, node_dir, groups))?.close()
+}
+
+/// Opens or creates the journal of a starting node, and replays it.
+pub(in crate::node) fn open_journal(
+    env: &Env,
+    node_dir: &Path,
+    options: JournalOptions,
+    groups: &LocalGroups,
+) -> lsfs::Result<Journal> {
+    let mark = || mark_partitions(env, node_dir, Some(groups));
+    if is_journal_missing(env, node_dir) {
+        tracing::error!(dir = %node_dir.display(), "the journal is missing; after a power failure, partitions may lack their last records");
+        mark()?;
+    }
+    let journal = Journal::open_reporting(env.clone(), node_dir.join(JOURNAL_DIR), options, mark)?;
+    groups.ledger.expect_journal();
+    Ok(journal)
+}
+
+/// Whether the node has had a journal, and nothing is left of it. A backup, which has the file `copied`, needs none.
+#[doc(hidden)]
+pub fn is_journal_missing(env: &Env, node_dir: &Path) -> bool {
+    matches!(lsfs::log::store_in(env, &node_dir.join(JOURNAL_DIR)), Ok(None))
+        && !env.disk.exists(&node_dir.join(COPIED_FILE))
+        && expects_journal(env, node_dir)
+}
+
+/// Durably notes that any partition may have lost its last records. A caller that has opened the node's `groups` must pass them,
+/// because they lock the ledger.
+#[doc(hidden)]
+pub fn mark_partitions(env: &Env, node_dir: &Path, groups: Option<&LocalGroups>) -> lsfs::Result<()> {
+    let Some(groups) = groups else {
+        let groups = LocalGroups::open(env, node_dir)?;
+        return mark_partitions(env, node_dir, Some(&groups)).and(groups.close());
+    };
+    let failed = |source: io::Error| lsfs::Error::io("list the partitions in", node_dir, source);
+    let mut partitions = promised_groups(env, node_dir).map_err(failed)?;
+    partitions.remove(&META_GROUP);
+    // A power failure can take the promise of a new partition, but not its directory.
+    let logs = partition_logs(env, node_dir).map_err(failed)?;
+    partitions.extend(logs.iter().filter_map(|log| Some(group_of(place_of_dir(log)?.1))));
+    groups.ledger.suspect_loss(partitions)
+}
