@@ -127,13 +127,13 @@ impl Core {
         // One stream that cannot be written must not keep the others shut.
         let images = core.replay().images(core.records(), |records| Ok(core.stream.iter(records)))?;
         *lock(&core.dirty_files) =
-            images.into_iter().map(|(name, files)| (name.into(), Arc::new(files))).collect();
+            images.streams.into_iter().map(|(name, files)| (name.into(), Arc::new(files))).collect();
         // In case the purge fails.
         *lock(&core.revocations.pending) =
             lock(&core.dirty_files).keys().map(|name| (Arc::clone(name), core.records().end)).collect();
         let stale = core.write_back_images("", || true);
         let Replayed { streams, is_damaged } = core.replay_patches(|name| !stale.contains_key(name))?;
-        if is_damaged {
+        if is_damaged || images.is_damaged {
             on_damage()?;
         }
         let failed =
@@ -341,7 +341,7 @@ impl Core {
         self.stream.first_index()..self.stream.durable_index()
     }
 
-    fn replay_patches(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Replayed> {
+    fn replay_patches(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Replayed<Result<bool>>> {
         self.replay().run(self.records(), |records| Ok(self.stream.iter(records)), is_wanted)
     }
 

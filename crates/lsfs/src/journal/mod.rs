@@ -245,7 +245,7 @@ fn compare(env: &Env, dir: &Path, skips_unreadable: bool) -> Result<BTreeMap<Str
     let reader = Reader::open_in(env.clone(), dir)?;
     let replay = Replay { env, dir, mode: OpenMode::Read, skips_unreadable, given_up: info.lost };
     let (records, read) = (reader.bounds()?, |records: std::ops::Range<u64>| reader.iter(records));
-    let mut behind = replay.images(records.clone(), read)?;
+    let mut behind = replay.images(records.clone(), read)?.streams;
     behind.retain(|_, files| files.are_behind());
     let mut compared = replay.run(records, read, |name| !behind.contains_key(name))?.streams;
     compared.extend(behind.into_keys().map(|name| (name, Ok(true))));

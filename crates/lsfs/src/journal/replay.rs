@@ -34,10 +34,10 @@ pub(super) struct Replay<'a> {
     pub(super) given_up: Vec<Range<u64>>,
 }
 
-/// The result of replaying patches.
-pub(super) struct Replayed {
-    /// Whether each stream has lacked anything, or why it is still not whole.
-    pub(super) streams: BTreeMap<String, Result<bool>>,
+/// The result of one pass over a journal.
+pub(super) struct Replayed<T> {
+    /// By the names of their directories.
+    pub(super) streams: BTreeMap<String, T>,
     /// Whether records of the journal were skipped. They may belong to any stream.
     pub(super) is_damaged: bool,
 }
@@ -119,14 +119,14 @@ impl Replay<'_> {
         &self,
         records: Range<u64>,
         read: impl Fn(Range<u64>) -> Result<Cursor>,
-    ) -> Result<BTreeMap<String, DirtyFiles>> {
+    ) -> Result<Replayed<DirtyFiles>> {
         if has_marker(self.env, self.dir)? {
-            return Ok(BTreeMap::new());
+            return Ok(Replayed { streams: BTreeMap::new(), is_damaged: false });
         }
         let mut newest = BTreeMap::<String, BTreeMap<String, (u64, FileImage)>>::new();
         // The records of creations that are not revoked.
         let mut created = BTreeMap::<String, u64>::new();
-        self.scan(records, read, |index, type_code, payload| {
+        let damage = self.scan(records, read, |index, type_code, payload| {
             if type_code != IMAGES {
                 return (type_code == PATCH).then_some(());
             }
@@ -150,16 +150,17 @@ impl Replay<'_> {
             }
             (name, dirty)
         });
-        Ok(dirty.collect())
+        Ok(Replayed { streams: dirty.collect(), is_damaged: damage.is_some() })
     }
 
-    /// Replays the patches that verify among these records, for the streams that are wanted.
+    /// Replays the patches that verify among these records, for the streams that are wanted. Returns whether each of those has lacked
+    /// anything, or why it is still not whole.
     pub(super) fn run(
         &self,
         records: Range<u64>,
         read: impl Fn(Range<u64>) -> Result<Cursor>,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Replayed> {
+    ) -> Result<Replayed<Result<bool>>> {
         let (mut backlogs, mut bytes) = (BTreeMap::<String, Backlog>::new(), 0);
         let damage = self.scan(records, read, |index, type_code, payload| {
             if type_code == IMAGES {

@@ -27,6 +27,7 @@ struct Site {
     env: Env,
     work: SimRuntime,
     journal: Journal,
+    is_damaged: bool,
     segment_bytes: u64,
     /// Whether streams are opened through the journal, or join it afterwards.
     has_images: bool,
@@ -42,13 +43,12 @@ impl Site {
     fn with_options(disk: &SimDisk, seed: u64, options: JournalOptions) -> lsfs::Result<Site> {
         let work = SimRuntime::with_inline_percent(seed, 0);
         let env = Env { disk: disk.lean().unwrap(), runtime: Arc::new(work.clone()) };
-        Ok(Site {
-            journal: Journal::open(env.clone(), JOURNAL, options)?,
-            env,
-            work,
-            segment_bytes: 16 << 10,
-            has_images: false,
-        })
+        let mut is_damaged = false;
+        let journal = Journal::open_reporting(env.clone(), JOURNAL, options, || {
+            is_damaged = true;
+            Ok(())
+        })?;
+        Ok(Site { journal, is_damaged, env, work, segment_bytes: 16 << 10, has_images: false })
     }
 
     /// With images, the first segment has room to grow.
@@ -85,6 +85,9 @@ fn codes_of(stream: &RecordStream) -> lsfs::Result<Vec<u64>> {
 fn recover(disk: &SimDisk, seed: u64) -> Result<Codes, String> {
     let read = || -> lsfs::Result<Codes> {
         let site = Site::open(disk, seed)?.with_images(seed.is_multiple_of(2));
+        if site.is_damaged {
+            return Err(lsfs::Error::corrupt(JOURNAL.as_ref(), 0, None, "the open has reported damage"));
+        }
         let streams = [site.stream(0)?, site.stream(1)?];
         let codes = [codes_of(&streams[0])?, codes_of(&streams[1])?];
         drop(disk.restart());
