@@ -114,6 +114,9 @@ pub struct PartitionRecovery {
     pub node: String,
     /// The offset after the last record of that replica.
     pub next_offset: u64,
+    /// Its log is too damaged to open, and keeps what a repair finds. `next_offset` and `lost` are then unknown, and 0 and empty.
+    #[serde(default)]
+    pub needs_repair: bool,
     /// Offsets that it lacks: the first of each range, and the one after the last.
     pub lost: Vec<(u64, u64)>,
     /// From this offset on, there may have been other records or more, which nobody remembers.

@@ -85,6 +85,7 @@ fn in_words(recovery: PartitionRecovery) -> String {
         partition,
         node,
         next_offset,
+        needs_repair,
         lost,
         may_lose_from,
         deleted_keys_may_return,
@@ -93,12 +94,18 @@ fn in_words(recovery: PartitionRecovery) -> String {
         ..
     } = recovery;
     let resumes = if is_applied { "resumes" } else { "would resume" };
-    let mut lines = vec![format!(
-        "{topic}/{partition} {resumes} from the replica on {}, which ends before offset {next_offset}",
-        in_line(&node)
-    )];
+    let state = match needs_repair {
+        true => "with all that a repair finds in its damaged log".to_string(),
+        false => format!("which ends before offset {next_offset}"),
+    };
+    let mut lines =
+        vec![format!("{topic}/{partition} {resumes} from the replica on {}, {state}", in_line(&node))];
     lines.extend(lost.iter().map(|(first, next)| format!("LOST: the records {first} to {}", next - 1)));
-    if let Some(first) = may_lose_from {
+    if needs_repair {
+        lines.push(with_own_commands(
+            "MAY BE LOST: any or all records; afterwards, `lsfs cluster losses` names which".to_string(),
+        ));
+    } else if let Some(first) = may_lose_from {
         lines.push(format!(
             "MAY BE LOST: records from offset {first} on, since its nodes cannot say which they had"
         ));

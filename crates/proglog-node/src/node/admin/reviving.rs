@@ -73,7 +73,8 @@ impl Admin {
             .and_then(|read| u64::try_from(read).ok())
             .filter(|read| !is_exact && read.saturating_sub(best.next_offset) <= u32::MAX.into());
         let next_offset = given.chain(read).fold(best.next_offset, u64::max);
-        let lost_end = (best.next_offset < next_offset).then_some((best.next_offset, next_offset));
+        let lost_end =
+            (best.next_offset < next_offset && !best.needs_repair).then_some((best.next_offset, next_offset));
         // A later leader may have put other records in place of those that were not committed.
         let may_be_replaced = best.committed_offset < best.next_offset
             && (!is_exact || best.promised.held.term < heard.needed().term);
@@ -91,7 +92,8 @@ impl Admin {
             node: self.membership.name_of(node),
             next_offset: best.next_offset,
             lost: best.holes.iter().copied().chain(lost_end).collect(),
-            may_lose_from,
+            needs_repair: best.needs_repair,
+            may_lose_from: best.needs_repair.then_some(0).or(may_lose_from),
             // Even if no loss is known yet: the recovery scans the log for damage, and repairs it from any replica.
             deleted_keys_may_return: topic.settings.compacts(),
             silent: silent.union(&heard.silent()).map(name_of).collect(),

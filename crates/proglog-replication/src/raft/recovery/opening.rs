@@ -90,8 +90,8 @@ impl Opening {
         let order = local_groups.take_order(*group);
         let read = self.on_disk(move |this| {
             let read = this.read::<S>(order.is_some());
-            if read.as_ref().is_err_and(GroupError::is_damage) {
-                this.replication.local_groups.note_waiting(this.replication.group, this.unreadable());
+            if let Some(error) = read.as_ref().err().filter(|error| error.is_damage()) {
+                this.replication.local_groups.note_waiting(this.replication.group, this.unreadable(error));
             }
             let (opened, first_entry) = read?;
             if order.is_none() && !this.replication.has_others {
@@ -143,11 +143,14 @@ impl Opening {
     }
 
     /// How the replica stands if nothing of its log can be read.
-    fn unreadable(&self) -> Standing {
+    fn unreadable(&self, error: &GroupError) -> Standing {
         let promised = self.promise.get();
         let promised =
             Promised { held: End::default(), floor: promised.floor.max(promised.held), ..promised };
-        Standing { promised, ..Standing::default() }
+        // No repair brings back a missing state or missing entries.
+        let needs_repair =
+            error.is_corruption() && !matches!(error, GroupError::Log(lsfs_raft::Error::StateMissing { .. }));
+        Standing { promised, needs_repair, ..Standing::default() }
     }
 
     /// Lets an operator see what a log has that cannot run.

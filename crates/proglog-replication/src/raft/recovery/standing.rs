@@ -72,6 +72,9 @@ pub struct Standing {
     /// Whether it has lost entries after its last record. Only promises tell their offsets.
     #[serde(default)]
     pub has_open_hole: bool,
+    /// Whether its log is too damaged to open. The offsets are then unknown until a repair, and 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_repair: bool,
     /// Entries before this index may have lost records by compaction. `None` unless requested, and below level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) compacted_before: Option<u64>,
