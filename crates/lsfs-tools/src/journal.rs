@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use lsfs::{Corruption, Env, Journal, JournalOptions};
 pub use proglog_node::node::JOURNAL_DIR;
-use proglog_node::node::{TOPICS_DIR, is_in_use, is_node, mark_partitions, replay_journal_with};
+use proglog_node::node::{
+    TOPICS_DIR, is_in_use, is_journal_missing, is_node, mark_partitions, replay_journal_with,
+};
 
 use crate::planned::{Planned, RepairReport};
 use crate::report::Damage;
@@ -57,14 +59,19 @@ pub fn first_damage(node: &Path) -> anyhow::Result<Option<Damage>> {
     Ok(damage.as_ref().map(Damage::from))
 }
 
-/// Call it before damage in `dir` is repaired. If that is a node's journal, it notes that the partitions may have lost records,
-/// which nothing shows afterwards.
+/// Call it before damage in `dir` is repaired other than by a replay. If `dir` is a node's journal, or that is missing, it notes that
+/// the partitions may have lost records, which nothing shows afterwards.
 #[doc(hidden)]
 pub fn before_repair(dir: &Path) -> anyhow::Result<()> {
-    if let Some(node) = node_of(dir)
-        && dir.canonicalize()? == node.join(JOURNAL_DIR)
-    {
-        mark_partitions(&Env::default(), &node, None)?;
+    let env = Env::default();
+    // The journal may be a link to another disk.
+    for path in [dir.canonicalize()?, std::path::absolute(dir)?] {
+        let node = path.ancestors().take(DEPTH + 1).find(|dir| is_node(&env, dir).unwrap_or(false));
+        if let Some(node) = node.filter(|node| !is_in_use(&env, node))
+            && (path == node.join(JOURNAL_DIR) || is_journal_missing(&env, node))
+        {
+            return Ok(mark_partitions(&env, node, None)?);
+        }
     }
     Ok(())
 }

@@ -180,8 +180,10 @@ fn lose_power_after_21(data: &Path) -> (PathBuf, usize) {
     let (running, address) = start(data);
     produce(&address, 0..20);
     stop(running);
-    copy_files(&saved, &old);
     let (running, address) = start(data);
+    running.signal(Signal::STOP);
+    copy_files(&saved, &old);
+    running.signal(Signal::CONT);
     produce(&address, 20..21);
     // Later records of the journal tell its damage from a torn write.
     (0..3).for_each(|_| drop(at(&address, "produce other").input(&[b'x'; 5000]).expect(0)));
@@ -203,14 +205,51 @@ fn lose_power_after_21(data: &Path) -> (PathBuf, usize) {
 }
 
 #[test]
-fn read_only_commands_do_not_create_a_missing_journal() {
+fn a_journal_that_is_put_back_after_the_logs_were_opened_hides_no_loss() {
     let (_scratch, data) = Scratch::with_path("data");
     lose_power_after_21(&data);
     let (journal, moved) = (data.join("journal"), data.with_file_name("moved"));
     fs::rename(&journal, &moved).unwrap();
+    lsfs!("verify", &data).run().expect(4).prints(&["the journal is missing"]);
     lsfs!("proglog", "fsck", &data).run();
-    lsfs!("cluster", "rescue", &data).run().expect(0);
     assert!(!journal.exists());
+    fs::rename(&moved, &journal).unwrap();
+    let (running, address) = start(&data);
+    wait_until("the partition is open", || at(&address, "cluster losses").run().text().contains("default/0"));
+    at(&address, "status").run().expect(1);
+    stop(running);
+}
+
+#[test]
+fn the_recovery_of_a_log_that_does_not_open_calls_no_intact_record_lost() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let entries = with_only_saved_promises(&data).join("entries");
+    for name in ["manifest.a", "manifest.b"] {
+        fs::remove_file(entries.join(name)).unwrap();
+    }
+    let (running, address) = start(&data);
+    wait_until("the partition is down", || {
+        at(&address, "cluster recover orders/0").run().text().contains("resume")
+    });
+    for line in ["cluster recover orders/0", "cluster recover orders/0 --yes"] {
+        let plan = at(&address, line).run().expect(0).prints(&["all that a repair finds", "MAY BE LOST"]);
+        assert!(!plan.text().contains("LOST: the records"), "{}", plan.text());
+    }
+    until_ready(&address);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60));
+    stop(running);
+}
+
+#[test]
+fn a_node_that_has_stopped_cleanly_needs_no_journal() {
+    let (_scratch, data) = Scratch::with_path("data");
+    with_only_saved_promises(&data);
+    fs::remove_dir_all(data.join("journal")).unwrap();
+    let (running, address) = start(&data);
+    until_ready(&address);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60));
+    at(&address, "cluster losses").run().expect(0);
+    stop(running);
 }
 
 #[test]

@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
-use proglog_node::node::{Identity, STAMP_FILE, files_of, is_in_use, is_node, lost_logs, short_logs};
+use proglog_node::node::{
+    Identity, JOURNAL_DIR, STAMP_FILE, files_of, is_in_use, is_journal_missing, is_node, lost_logs,
+    short_logs,
+};
 use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
 
@@ -199,6 +202,11 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
     let (env, mut verified) = (Env::default(), Verified::new(dir));
     if is_in_use(&env, dir) || !crate::journal::lacking(dir)?.is_empty() {
         return Ok(verified);
+    }
+    if is_journal_missing(&env, dir) {
+        let reason = "the journal is missing, and may have had the only copy of the last records; put it back, \
+                      or else start the node, which heals the logs or names the loss";
+        verified.damage.push(damage_of(&dir.join(JOURNAL_DIR), reason));
     }
     for (path, count) in short_logs(&env, dir)? {
         let reason = format!(

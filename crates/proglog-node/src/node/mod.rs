@@ -275,6 +275,9 @@ impl Node {
         // Each writes down where it is.
         self.replicas.room.need();
         let partitions = self.replicas.partitions.stop().await;
+        if partitions.is_ok() {
+            self.replicas.local_groups.ledger.set_needs_journal(false);
+        }
         let meta = self.meta.stop().await;
         self.membership.note_contacts().await;
         // Their directories may still be removed after the last save.

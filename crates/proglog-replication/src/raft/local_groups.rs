@@ -83,14 +83,17 @@ impl LocalGroups {
         self.ledger.forget(is_gone, |env, group, term| self.losses.drop_remains(env, group, term, true));
     }
 
-    /// Lists the losses that the ledger suspects, for logs that run without replication and so never read it. Their saved
-    /// offsets may be old, which only widens a loss.
+    /// Lists the losses that the ledger suspects, for logs that run without replication and so never read it. They note no
+    /// offsets either, so a loss usually begins at 0. A node that has had peers keeps its marks for them.
     #[doc(hidden)]
     pub fn report_suspected_losses(
         &self,
         env: &lsfs::Env,
         is_wanted: impl Fn(u64) -> bool,
     ) -> lsfs::Result<()> {
+        if !self.ledger.ticks().is_empty() {
+            return Ok(());
+        }
         for group in self.ledger.groups().into_iter().filter(|group| is_wanted(*group)) {
             let promise = self.ledger.promise(group);
             if promise.get().trust == Trust::Blind {

@@ -61,13 +61,15 @@ async fn a_deleted_topic_takes_its_files_along_and_a_new_one_begins_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_cluster_reports_a_missing_journal_until_that_is_cleared() {
+async fn a_node_without_a_cluster_reports_a_damaged_journal_until_that_is_cleared() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::open(options(dir.path(), None)).await.unwrap();
     append(&node, "default", b"one").await;
     node.stop().await.unwrap();
     drop(node);
-    std::fs::remove_dir_all(dir.path().join("journal")).unwrap();
+    for name in ["manifest.a", "manifest.b"] {
+        std::fs::write(dir.path().join("journal").join(name), [7; 4096]).unwrap();
+    }
     for expected in [&["default"][..], &[]] {
         let node = Node::open(options(dir.path(), None)).await.unwrap();
         let losses = node.admin().health_now().losses;

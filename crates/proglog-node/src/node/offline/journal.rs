@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use lsfs::{Env, Journal, JournalOptions};
-use proglog_replication::raft::{LocalGroups, expects_journal, promised_groups};
+use proglog_replication::raft::{LocalGroups, needs_journal, promised_groups};
 
 use super::files::partition_logs;
 use crate::node::layout::{COPIED_FILE, JOURNAL_DIR, META_GROUP, group_of, place_of_dir};
@@ -18,7 +18,7 @@ pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
     replay_journal_with(env, node_dir, JournalOptions::default(), None)
 }
 
-/// As [`replay_journal`]. `groups` is as for [`mark_partitions`]. A missing journal is not created, so that it can be put back.
+/// As [`replay_journal`]. `groups` is as for [`mark_partitions`]. It creates no journal.
 #[doc(hidden)]
 pub fn replay_journal_with(
     env: &Env,
@@ -27,7 +27,11 @@ pub fn replay_journal_with(
     groups: Option<&LocalGroups>,
 ) -> lsfs::Result<()> {
     let dir = node_dir.join(JOURNAL_DIR);
-    if !env.disk.exists(&dir) || is_journal_missing(env, node_dir) {
+    if is_journal_missing(env, node_dir) {
+        // Once a log is opened without the journal, a later replay no longer restores its records.
+        return mark_partitions(env, node_dir, groups);
+    }
+    if !env.disk.exists(&dir) {
         return Ok(());
     }
     Journal::open_reporting(env.clone(), dir, options, || mark_partitions(env, node_dir, groups))?.close()
@@ -46,16 +50,18 @@ pub(in crate::node) fn open_journal(
         mark()?;
     }
     let journal = Journal::open_reporting(env.clone(), node_dir.join(JOURNAL_DIR), options, mark)?;
-    groups.ledger.expect_journal();
+    groups.ledger.set_needs_journal(true);
+    // A full disk must not keep the node from starting. The periodic save tries again, and logs its failure.
+    let _saved = groups.ledger.save();
     Ok(journal)
 }
 
-/// Whether the node has had a journal, and nothing is left of it. A backup, which has the file `copied`, needs none.
+/// Whether the node needs its journal, and has neither its manifests nor its records. A backup, which has the file `copied`, needs none.
 #[doc(hidden)]
 pub fn is_journal_missing(env: &Env, node_dir: &Path) -> bool {
     matches!(lsfs::log::store_in(env, &node_dir.join(JOURNAL_DIR)), Ok(None))
         && !env.disk.exists(&node_dir.join(COPIED_FILE))
-        && expects_journal(env, node_dir)
+        && needs_journal(env, node_dir)
 }
 
 /// Durably notes that any partition may have lost its last records. A caller that has opened the node's `groups` must pass them,

@@ -9,7 +9,7 @@ use proglog_replication::raft::{GroupError, LocalGroups, drop_promises, final_st
 
 use super::files::{files_of, missing_logs};
 use super::former_ends::{save_ends, topic_ends};
-use super::journal::{is_journal_missing, mark_partitions, replay_journal};
+use super::journal::replay_journal;
 use super::logs::{open_repaired, open_stopped};
 use super::salvage::StoppedNode;
 use super::torn_transactions::note_torn_transactions;
@@ -28,9 +28,6 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
     let (file, saved) = IdentityFile::open(env, dir, None)?;
     if let Some(mut identity) = saved {
         stamp::sync_if_copied(env, dir)?;
-        if is_journal_missing(env, dir) {
-            mark_partitions(env, dir, None)?;
-        }
         replay_journal(env, dir)?;
         // Another survivor, or another copy of this one, may be rescued too, and must not skip to the same ids.
         stamp::renew(env, dir, Some(Rollback::Unknown));
