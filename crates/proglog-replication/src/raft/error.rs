@@ -38,18 +38,20 @@ pub enum GroupError {
 impl GroupError {
     /// Whether the files are not those that were written.
     pub(super) fn is_damage(&self) -> bool {
+        self.is_missing_part()
+            || self.is_corruption()
+            || matches!(self, GroupError::Log(lsfs_raft::Error::Engine(error)) if error.is_foreign())
+    }
+
+    /// Whether a whole part of the log is gone, which no repair brings back.
+    pub(super) fn is_missing_part(&self) -> bool {
         match self {
             GroupError::Log(lsfs_raft::Error::StateMissing { .. }) => true,
-            GroupError::Log(lsfs_raft::Error::Engine(error)) if error.is_foreign() => true,
-            GroupError::State { source, .. }
-                if matches!(
-                    source.get_ref().and_then(|inner| inner.downcast_ref()),
-                    Some(lsfs_raft::Error::Engine(lsfs::Error::NotFound { .. }))
-                ) =>
-            {
-                true
-            }
-            _ => self.is_corruption(),
+            GroupError::State { source, .. } => matches!(
+                source.get_ref().and_then(|inner| inner.downcast_ref()),
+                Some(lsfs_raft::Error::Engine(lsfs::Error::NotFound { .. }))
+            ),
+            _ => false,
         }
     }
 

@@ -147,10 +147,7 @@ impl Opening {
         let promised = self.promise.get();
         let promised =
             Promised { held: End::default(), floor: promised.floor.max(promised.held), ..promised };
-        // No repair brings back a missing state or missing entries.
-        let needs_repair =
-            error.is_corruption() && !matches!(error, GroupError::Log(lsfs_raft::Error::StateMissing { .. }));
-        Standing { promised, needs_repair, ..Standing::default() }
+        Standing { promised, needs_repair: !error.is_missing_part(), ..Standing::default() }
     }
 
     /// Lets an operator see what a log has that cannot run.
