@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use lsfs::{Corruption, Env, Journal, JournalOptions};
+use lsfs_terminal::exit::DamageFound;
 pub use proglog_node::node::JOURNAL_DIR;
 use proglog_node::node::{
-    TOPICS_DIR, is_in_use, is_journal_missing, is_node, mark_partitions, replay_journal_with,
+    JOURNAL_MISSING, TOPICS_DIR, is_in_use, is_journal_missing_after_reboot, is_node, mark_partitions,
+    replay_journal_with,
 };
 
 use crate::planned::{Planned, RepairReport};
@@ -59,18 +61,20 @@ pub fn first_damage(node: &Path) -> anyhow::Result<Option<Damage>> {
     Ok(damage.as_ref().map(Damage::from))
 }
 
-/// Call it before damage in `dir` is repaired other than by a replay. If `dir` is a node's journal, or that is missing, it notes that
-/// the partitions may have lost records, which nothing shows afterwards.
+/// Call it before damage in `dir` is repaired other than by a replay. If `dir` is a node's journal, it notes that the partitions
+/// may have lost records, which nothing shows afterwards. It refuses a partition that may need a missing journal.
 #[doc(hidden)]
 pub fn before_repair(dir: &Path) -> anyhow::Result<()> {
     let env = Env::default();
     // The journal may be a link to another disk.
     for path in [dir.canonicalize()?, std::path::absolute(dir)?] {
         let node = path.ancestors().take(DEPTH + 1).find(|dir| is_node(&env, dir).unwrap_or(false));
-        if let Some(node) = node.filter(|node| !is_in_use(&env, node))
-            && (path == node.join(JOURNAL_DIR) || is_journal_missing(&env, node))
-        {
+        let Some(node) = node.filter(|node| !is_in_use(&env, node)) else { continue };
+        if path == node.join(JOURNAL_DIR) {
             return Ok(mark_partitions(&env, node, None)?);
+        }
+        if path.starts_with(node.join(TOPICS_DIR)) && is_journal_missing_after_reboot(&env, node) {
+            return Err(DamageFound(format!("{}: {JOURNAL_MISSING}", node.display())).into());
         }
     }
     Ok(())

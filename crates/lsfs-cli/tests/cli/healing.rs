@@ -205,39 +205,46 @@ fn lose_power_after_21(data: &Path) -> (PathBuf, usize) {
 }
 
 #[test]
-fn a_journal_that_is_put_back_after_the_logs_were_opened_hides_no_loss() {
+fn no_tool_gives_up_the_records_of_a_journal_that_can_be_put_back() {
     let (_scratch, data) = Scratch::with_path("data");
     lose_power_after_21(&data);
-    let (journal, moved) = (data.join("journal"), data.with_file_name("moved"));
+    let (journal, moved, missing) =
+        (data.join("journal"), data.with_file_name("moved"), ["journal is missing"]);
     fs::rename(&journal, &moved).unwrap();
-    lsfs!("verify", &data).run().expect(4).prints(&["the journal is missing"]);
-    lsfs!("proglog", "fsck", &data).run();
-    assert!(!journal.exists());
+    let (partition, other) = (data.join("topics/orders-1/0"), data.join("topics/other-2/0"));
+    fs::remove_file(other.join("entries/manifest.a")).unwrap();
+    lsfs!("verify", &data).run().expect(4).prints(&missing);
+    lsfs!("repair", &data, "--yes").run().expect(4).prints(&missing);
+    lsfs!("repair", &other, "--yes").run().expect(4).says(&missing);
+    lsfs!("proglog", "fsck", &data).run().expect(4).says(&missing);
+    lsfs!("cluster", "rescue", &data).run().expect(4).says(&missing);
     fs::rename(&moved, &journal).unwrap();
+    fs::remove_dir_all(other).unwrap();
+    lsfs!("verify", &partition).run().expect(4).prints(&["lacks writes that the node's journal has"]);
     let (running, address) = start(&data);
-    wait_until("the partition is open", || at(&address, "cluster losses").run().text().contains("default/0"));
-    at(&address, "status").run().expect(1);
+    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..21));
     stop(running);
 }
 
 #[test]
 fn the_recovery_of_a_log_that_does_not_open_calls_no_intact_record_lost() {
-    let (_scratch, data) = Scratch::with_path("data");
-    let entries = with_only_saved_promises(&data).join("entries");
-    for name in ["manifest.a", "manifest.b"] {
-        fs::remove_file(entries.join(name)).unwrap();
+    for is_removed in [true, false] {
+        let (_scratch, data) = Scratch::with_path("data");
+        let entries = with_only_saved_promises(&data).join("entries");
+        for path in ["manifest.a", "manifest.b"].map(|name| entries.join(name)) {
+            if is_removed { fs::remove_file(path) } else { fs::write(path, [7; 4096]) }.unwrap();
+        }
+        let (running, address) = start(&data);
+        let has_plan = || at(&address, "cluster recover orders/0").run().text().contains("resume");
+        wait_until("the partition is down", has_plan);
+        for line in ["cluster recover orders/0", "cluster recover orders/0 --yes"] {
+            let plan = at(&address, line).run().expect(0).prints(&["all that a repair finds", "MAY BE LOST"]);
+            assert!(!plan.text().contains("LOST: the records"), "{}", plan.text());
+        }
+        until_ready(&address);
+        assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60));
+        stop(running);
     }
-    let (running, address) = start(&data);
-    wait_until("the partition is down", || {
-        at(&address, "cluster recover orders/0").run().text().contains("resume")
-    });
-    for line in ["cluster recover orders/0", "cluster recover orders/0 --yes"] {
-        let plan = at(&address, line).run().expect(0).prints(&["all that a repair finds", "MAY BE LOST"]);
-        assert!(!plan.text().contains("LOST: the records"), "{}", plan.text());
-    }
-    until_ready(&address);
-    assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60));
-    stop(running);
 }
 
 #[test]

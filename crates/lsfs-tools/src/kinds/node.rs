@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
 use proglog_node::node::{
-    Identity, JOURNAL_DIR, STAMP_FILE, files_of, is_in_use, is_journal_missing, is_node, lost_logs,
-    short_logs,
+    Identity, JOURNAL_DIR, JOURNAL_MISSING, STAMP_FILE, files_of, is_in_use, is_journal_missing, is_node,
+    lost_logs, short_logs,
 };
 use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
@@ -194,7 +194,16 @@ fn verify(dir: &Path) -> anyhow::Result<Verified> {
     if verified.damage.is_empty() {
         verified.add(verify_ends(dir)?);
     }
+    verified.add(verify_journal_exists(dir));
     Ok(verified)
+}
+
+fn verify_journal_exists(dir: &Path) -> Verified {
+    let (env, mut verified) = (Env::default(), Verified::new(dir));
+    if is_journal_missing(&env, dir) && !is_in_use(&env, dir) {
+        verified.damage.push(damage_of(&dir.join(JOURNAL_DIR), JOURNAL_MISSING));
+    }
+    verified
 }
 
 /// A log that has lost its end looks whole by itself. A node that runs has compared them when it started.
@@ -202,11 +211,6 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
     let (env, mut verified) = (Env::default(), Verified::new(dir));
     if is_in_use(&env, dir) || !crate::journal::lacking(dir)?.is_empty() {
         return Ok(verified);
-    }
-    if is_journal_missing(&env, dir) {
-        let reason = "the journal is missing, and may have had the only copy of the last records; put it back, \
-                      or else start the node, which heals the logs or names the loss";
-        verified.damage.push(damage_of(&dir.join(JOURNAL_DIR), reason));
     }
     for (path, count) in short_logs(&env, dir)? {
         let reason = format!(
@@ -224,6 +228,11 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
 
 /// Each log has a repair of its own, and whoever starts it should know which one it is.
 fn plan_repair(dir: &Path) -> anyhow::Result<Planned> {
+    // First, because the journal may have what a damaged partition lacks.
+    let journal = verify_journal_exists(dir);
+    if !journal.damage.is_empty() {
+        return Ok(Planned::without_repair(journal));
+    }
     match verify_parts(dir)?.into_iter().find(|part| !part.damage.is_empty()) {
         Some(part) if super::of(&part.path)?.is_some() => {
             let part = part.path.display();

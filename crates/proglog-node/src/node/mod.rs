@@ -72,7 +72,10 @@ pub use offline::files::{
     short_logs,
 };
 pub use offline::former_ends::{clamp_to_former_ends, stored_restores};
-pub use offline::journal::{is_journal_missing, mark_partitions, replay_journal, replay_journal_with};
+pub use offline::journal::{
+    JOURNAL_MISSING, is_journal_missing, is_journal_missing_after_reboot, mark_partitions, replay_journal,
+    replay_journal_with,
+};
 pub use offline::logs::{open_repaired, open_stopped};
 pub use offline::recovery::{RecoveredPartition, Recovery, stored_tables};
 pub use offline::rescue::{leave_old_cluster, rewind_readers};

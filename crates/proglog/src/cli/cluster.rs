@@ -18,8 +18,7 @@ use proglog_node::api::{
 };
 use proglog_node::meta::MetaCommand;
 use proglog_node::node::{
-    META_VOTERS, files_of, leave_old_cluster, missing_logs, open_repaired, open_stopped, replay_journal,
-    rewind_readers,
+    META_VOTERS, files_of, leave_old_cluster, missing_logs, open_repaired, open_stopped, rewind_readers,
 };
 use proglog_partition::partition::last_batch;
 use proglog_replication::raft::LAG_MAX;
@@ -27,6 +26,7 @@ use serde::Serialize;
 
 use super::columns::{in_line, table};
 use super::exit::{No, WrongUsage};
+use super::fsck::replay_or_refuse;
 use super::healing::{self, HEALTH_PATH, LossesArgs, RecoverArgs};
 use super::http::{Answer, Unavailable, call, get, in_path};
 use super::out::Out;
@@ -585,7 +585,7 @@ fn rescue(dir: &Path, yes: bool) -> anyhow::Result<()> {
         // First: if this is interrupted, the others must not meet a node that has gone on alone.
         leave_old_cluster(&env, dir)?;
     } else {
-        replay_journal(&env, dir)?;
+        replay_or_refuse(&env, dir)?;
     }
     // The log of the cluster goes on with this: its end may be lost.
     let mut next = Some(MetaCommand::SkipNumbers.encode());

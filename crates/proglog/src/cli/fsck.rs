@@ -1,12 +1,14 @@
 //! `proglog fsck`: reads everything that a stopped node has.
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lsfs::Env;
 use lsfs_terminal::exit::DamageFound;
 use lsfs_terminal::output;
-use proglog_node::node::{files_of, open_stopped, replay_journal};
+use proglog_node::node::{
+    JOURNAL_MISSING, files_of, is_journal_missing_after_reboot, open_stopped, replay_journal,
+};
 
 use super::columns::in_line;
 use super::exit::WrongUsage;
@@ -30,7 +32,7 @@ pub(super) fn run(args: &FsckArgs) -> anyhow::Result<()> {
     let Some(identity) = files.identity else {
         return Err(WrongUsage(format!("{} is not the directory of a node", dir.display())).into());
     };
-    replay_journal(&env, dir)?;
+    replay_or_refuse(&env, dir)?;
     let mut text = format!("node {} of cluster {}\n", in_line(&identity.name), identity.cluster_id);
     let mut damaged = 0;
     for part in &files.logs {
@@ -65,4 +67,12 @@ pub(super) fn run(args: &FsckArgs) -> anyhow::Result<()> {
     }
     output::print(text.as_bytes())?;
     if damaged == 0 { Ok(()) } else { Err(DamageFound(format!("{damaged} of the logs are damaged")).into()) }
+}
+
+/// Replays the journal before logs are opened for a look. Once they were opened without it, putting it back restores nothing.
+pub(super) fn replay_or_refuse(env: &Env, dir: &Path) -> anyhow::Result<()> {
+    if is_journal_missing_after_reboot(env, dir) {
+        return Err(DamageFound(format!("{}: {JOURNAL_MISSING}", dir.display())).into());
+    }
+    Ok(replay_journal(env, dir)?)
 }

@@ -8,10 +8,15 @@ use std::io;
 use std::path::Path;
 
 use lsfs::{Env, Journal, JournalOptions};
-use proglog_replication::raft::{LocalGroups, needs_journal, promised_groups};
+use proglog_replication::raft::{LocalGroups, has_exact_promise, needs_journal, promised_groups};
 
 use super::files::partition_logs;
 use crate::node::layout::{COPIED_FILE, JOURNAL_DIR, META_GROUP, group_of, place_of_dir};
+
+/// What the tools say if [`is_journal_missing`].
+#[doc(hidden)]
+pub const JOURNAL_MISSING: &str = "the journal is missing, and may have the only copy of the last records; put it back, \
+                                   or else start the node, which heals the logs or names the loss";
 
 /// Gives the partitions of a stopped node what only its journal has. This comes before any of them is opened or repaired.
 pub fn replay_journal(env: &Env, node_dir: &Path) -> lsfs::Result<()> {
@@ -62,6 +67,12 @@ pub fn is_journal_missing(env: &Env, node_dir: &Path) -> bool {
     matches!(lsfs::log::store_in(env, &node_dir.join(JOURNAL_DIR)), Ok(None))
         && !env.disk.exists(&node_dir.join(COPIED_FILE))
         && needs_journal(env, node_dir)
+}
+
+/// Whether the journal is missing, and the machine has restarted since the node ran. After a mere kill, the logs have everything.
+#[doc(hidden)]
+pub fn is_journal_missing_after_reboot(env: &Env, node_dir: &Path) -> bool {
+    is_journal_missing(env, node_dir) && !has_exact_promise(env, node_dir, META_GROUP)
 }
 
 /// Durably notes that any partition may have lost its last records. A caller that has opened the node's `groups` must pass them,
