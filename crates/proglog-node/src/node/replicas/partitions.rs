@@ -270,9 +270,12 @@ impl Partitions {
 
     /// How many could not be opened, or have failed since. One that was stopped for its removal has not failed.
     pub(crate) fn failed(&self) -> usize {
-        let kept = |slot: &Slot| slot.opened.borrow().clone().filter(|_| !slot.is_removed);
-        let opened: Vec<_> = self.slots().values().filter_map(kept).collect();
-        opened.iter().filter(|opened| !opened.as_ref().is_ok_and(|open| open.fault().is_none())).count()
+        let opened = |(place, slot): (&Place, &Slot)| Some((*place, slot.opened.borrow().clone()?));
+        let mut failed: Vec<_> = self.slots().iter().filter_map(opened).collect();
+        failed.retain(|(_, opened)| !opened.as_ref().is_ok_and(|open| open.fault().is_none()));
+        // Only now, because a removal may have begun since the slots were read. It changes the slot before it stops the log.
+        let slots = self.slots();
+        failed.iter().filter(|(place, _)| slots.get(place).is_some_and(|slot| !slot.is_removed)).count()
     }
 
     fn open(&self, topic_dir: &Path, name: &str, topic: &Topic, number: u32) -> Slot {
