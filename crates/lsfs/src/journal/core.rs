@@ -68,6 +68,8 @@ struct Debt {
     writer: Weak<StreamWriter>,
     /// Tells it from a later debt of the same stream.
     serial: u64,
+    /// Its replay has failed at the open, which has reported no damage. Only another open can report what a later replay meets.
+    needs_intact_journal: bool,
 }
 
 /// Keeps all later records in the journal until it is dropped.
@@ -133,12 +135,14 @@ impl Core {
             lock(&core.dirty_files).keys().map(|name| (Arc::clone(name), core.records().end)).collect();
         let stale = core.write_back_images("", || true);
         let Replayed { streams, is_damaged } = core.replay_patches(|name| !stale.contains_key(name))?;
-        if is_damaged || images.is_damaged {
+        let is_damaged = is_damaged || images.is_damaged;
+        if is_damaged {
             on_damage()?;
         }
         let failed =
             streams.into_iter().filter(|(_, replayed)| replayed.is_err()).map(|(name, _)| name.into());
-        *lock(&core.debts) = failed.chain(stale.into_keys()).map(|name| (name, Debt::default())).collect();
+        let debt = Debt { needs_intact_journal: !is_damaged, ..Debt::default() };
+        *lock(&core.debts) = failed.chain(stale.into_keys()).map(|name| (name, debt.clone())).collect();
         core.write_back_or_warn();
 
         Rounds::start(&core)?;
@@ -157,7 +161,8 @@ impl Core {
 
     pub(super) fn add_debt(&self, name: &Arc<str>, writer: &Arc<StreamWriter>) {
         let serial = self.added_debts.fetch_add(1, Relaxed) + 1;
-        lock(&self.debts).insert(Arc::clone(name), Debt { writer: Arc::downgrade(writer), serial });
+        let debt = Debt { writer: Arc::downgrade(writer), serial, needs_intact_journal: false };
+        lock(&self.debts).insert(Arc::clone(name), debt);
     }
 
     /// Appends a record that stands for so many bytes of files, and returns whether it is durable.
@@ -309,9 +314,14 @@ impl Core {
         if open.is_empty() {
             return busy;
         }
-        let mut replayed = self.replay_patches(|name| open.contains_key(name))?.streams;
-        let settled =
-            open.iter().map(|(name, debt)| replayed.remove(&**name).transpose().map(|_| settle(name, debt)));
+        let Replayed { mut streams, is_damaged } = self.replay_patches(|name| open.contains_key(name))?;
+        let settled = open.iter().map(|(name, debt)| {
+            if is_damaged && debt.needs_intact_journal {
+                let reason = format!("the journal was damaged before {name} could be replayed; reopen the journal, or restart the node");
+                return Err(Error::corrupt(&self.dir, 0, None, reason));
+            }
+            streams.remove(&**name).transpose().map(|_| settle(name, debt))
+        });
         settled.fold(busy, Result::and)
     }
 

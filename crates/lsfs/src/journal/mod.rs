@@ -137,6 +137,7 @@ impl Journal {
     ///
     /// # Errors
     /// If one cannot be written, or the journal can neither drop nor revoke its images. It must not be opened then, and the journal keeps its records.
+    /// If its replay failed at the open and the journal was damaged since, this lasts until the journal is reopened, which reports the damage.
     pub fn restore(&self, dir: &Path) -> Result<()> {
         self.0.restore(self.name_of(dir)?)
     }

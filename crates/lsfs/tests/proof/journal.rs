@@ -525,6 +525,33 @@ fn a_damaged_journal_opens_and_gives_no_wrong_record() {
 }
 
 #[test]
+fn damage_that_only_a_deferred_replay_meets_is_left_for_the_next_open_to_report() {
+    for is_damaged in [false, true] {
+        let (disk, sent) = after_a_power_failure();
+        let segment_in = |dir| {
+            let is_segment =
+                |path: &PathBuf| path.starts_with(dir) && path.extension().unwrap_or_default() == "seg";
+            disk.paths().into_iter().find(is_segment).unwrap()
+        };
+        disk.inject(DiskFault::nth(0, segment_in(STREAMS[0]).to_str().unwrap(), FaultKind::Enospc).forever());
+        let site = Site::open(&disk, 5).unwrap();
+        assert!(!site.is_damaged && site.stream(0).is_err());
+        disk.clear_faults();
+        if !is_damaged {
+            assert_eq!(codes_of(&site.stream(0).unwrap()).unwrap(), sent[0]);
+            continue;
+        }
+        let (journal, first) = (segment_in(JOURNAL), payload(sent[0][0]));
+        let at = disk.contents(&journal).unwrap().windows(first.len()).position(|bytes| bytes == first);
+        disk.flip_bit(&journal, at.unwrap() as u64 * 8).unwrap();
+        assert!(site.stream(0).unwrap_err().is_corruption());
+        assert_eq!(codes_of(&site.stream(1).unwrap()).unwrap(), sent[1]);
+        assert!(site.journal.close().is_err());
+        assert!(Site::open(&disk.restart(), 6).unwrap().is_damaged);
+    }
+}
+
+#[test]
 fn a_journal_that_has_lost_only_purged_records_opens_and_closes() {
     let disk = SimDisk::new(1);
     let stream = RecordStream::open_in(sim_env(&disk, 1), JOURNAL, StreamOptions::default()).unwrap();
