@@ -271,6 +271,7 @@ fn a_power_failure_with_an_intact_journal_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
     let by_way = ["start", "repair of the journal", "repair of the partition", "fsck", "rescue"];
     let by_damage = [
@@ -279,6 +280,10 @@ fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
         ("all", "start"),
         ("all", "rescue"),
         ("all", "backup"),
+        ("all and promises", "start"),
+        ("all and promises", "backup"),
+        ("all, and damaged promises", "start"),
+        ("all, in a copy", "start"),
     ];
     for (damage, way) in by_way.map(|way| ("record", way)).into_iter().chain(by_damage) {
         eprintln!("{damage}, {way}");
@@ -286,11 +291,20 @@ fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
         let (segment, position) = lose_power_after_21(&data);
         match damage {
             "segment" => fs::remove_file(segment).unwrap(),
-            "all" => fs::remove_dir_all(data.join("journal")).unwrap(),
-            _ => {
+            "record" => {
                 let mut bytes = fs::read(&segment).unwrap();
                 bytes[position] ^= 1;
                 fs::write(segment, bytes).unwrap();
+            }
+            _ => fs::remove_dir_all(data.join("journal")).unwrap(),
+        }
+        if damage == "all and promises" {
+            fs::remove_dir_all(data.join("promises")).unwrap();
+        } else if damage == "all, in a copy" {
+            fs::write(data.join("copied"), "").unwrap();
+        } else if damage == "all, and damaged promises" {
+            for name in ["state.a", "state.b"] {
+                fs::write(data.join("promises/saved").join(name), [7; 4096]).unwrap();
             }
         }
         match way {

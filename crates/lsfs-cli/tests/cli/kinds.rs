@@ -53,7 +53,7 @@ fn one_of_each(scratch: &Scratch) -> Vec<(&'static str, PathBuf)> {
     make_node(&path("node"));
     // A node has these only at times.
     fs::create_dir_all(path("node/objects")).unwrap();
-    for empty in ["node/objects/.seekfs-lock", "node/journal/images-revoked"] {
+    for empty in ["node/objects/.seekfs-lock", "node/journal/images-revoked", "node/node/needs-journal"] {
         fs::write(path(empty), "").unwrap();
     }
     vec![

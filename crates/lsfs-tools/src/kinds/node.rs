@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use lsfs::Env;
 use lsfs_terminal::exit::WrongUsage;
 use proglog_node::node::{
-    Identity, JOURNAL_DIR, JOURNAL_MISSING, STAMP_FILE, files_of, is_in_use, is_journal_missing, is_node,
-    lost_logs, short_logs,
+    Identity, JOURNAL_DIR, JOURNAL_MISSING, NEEDS_JOURNAL_FILE, STAMP_FILE, files_of, is_in_use,
+    is_journal_missing, is_node, lost_logs, short_logs,
 };
 use proglog_replication::raft::CHECKPOINT_DIR;
 use serde::Serialize;
@@ -35,12 +35,17 @@ pub static NODE: Kind = Kind {
     dump,
 };
 
-/// An empty file in the node's own object store.
-const OBJECT_STORE_LOCK: &str = ".seekfs-lock";
+/// The empty files of a node: how the path ends, a name, and what it means.
+const EMPTY_FILES: [(&str, &str, &str); 2] = [
+    (".seekfs-lock", "lock", "writers of the object store lock it"),
+    (NEEDS_JOURNAL_FILE, "marker", "the node runs or has not stopped cleanly, so it needs its journal"),
+];
 
 fn dump(env: &Env, path: &Path, block: Option<u32>, see: See<'_>) -> lsfs::Result<()> {
-    if path.ends_with(OBJECT_STORE_LOCK) && env.disk.exists(path) {
-        let _is_the_last = see(lsfs::dump::noted("lock", 0, 0, "writers of the object store lock it"));
+    if let Some((_, name, note)) = EMPTY_FILES.into_iter().find(|(end, ..)| path.ends_with(end))
+        && env.disk.exists(path)
+    {
+        let _is_the_last = see(lsfs::dump::noted(name, 0, 0, note));
         return Ok(());
     }
     // The engine's dump names the error if the stamp cannot be read.

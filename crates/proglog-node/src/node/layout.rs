@@ -17,6 +17,9 @@ pub(super) const NODE_DIR: &str = "node";
 pub(super) const CONTACTS_DIR: &str = "contacts";
 pub(super) const FORMER_ENDS_DIR: &str = "former-ends";
 pub const JOURNAL_DIR: &str = "journal";
+/// It exists from a start to a clean stop. It is beside the identity, because a node cannot lose that directory unnoticed.
+#[doc(hidden)]
+pub const NEEDS_JOURNAL_FILE: &str = "node/needs-journal";
 /// It marks a backup that no node has started from yet.
 pub const COPIED_FILE: &str = "copied";
 /// While a backup has it locked, partitions with transactions keep their logs as they are.

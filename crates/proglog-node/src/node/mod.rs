@@ -61,7 +61,7 @@ pub use admin::topics::TopicFault;
 pub use deprecated::AppendFault;
 pub use layout::{
     BACKUP_HOLD_FILE, BACKUP_SYNC_FILE, BACKUP_SYNCING_FILE, COPIED_FILE, DEFAULT_TOPIC, HISTORY_DIR,
-    JOURNAL_DIR, OBSERVERS_DIR, TOPICS_DIR, partition_of,
+    JOURNAL_DIR, NEEDS_JOURNAL_FILE, OBSERVERS_DIR, TOPICS_DIR, partition_of,
 };
 pub use membership::META_VOTERS;
 pub use membership::Membership;
@@ -278,9 +278,6 @@ impl Node {
         // Each writes down where it is.
         self.replicas.room.need();
         let partitions = self.replicas.partitions.stop().await;
-        if partitions.is_ok() {
-            self.replicas.local_groups.ledger.set_needs_journal(false);
-        }
         let meta = self.meta.stop().await;
         self.membership.note_contacts().await;
         // Their directories may still be removed after the last save.
@@ -288,6 +285,10 @@ impl Node {
         let promises = self.replicas.local_groups.close();
         let identity = self.identity_file.lock().unwrap_or_else(PoisonError::into_inner).take();
         if identity.is_some() {
+            if partitions.is_ok() {
+                // A marker that stays only makes the node report the loss of an empty journal.
+                let _harmless = self.replicas.partitions.storage.mark_clean_stop();
+            }
             stamp::renew(&self.env, &self.dir, self.meta.rollback.suspected());
         }
         let identity = identity.map_or(Ok(()), IdentityFile::close);

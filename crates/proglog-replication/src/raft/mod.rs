@@ -59,7 +59,7 @@ pub use planted::PLANTED;
 pub use random::simulate;
 pub use recovery::leap::leap_from;
 pub use recovery::ledger::{
-    PROMISES_DIR, SAVED_DIR, Ticks, has_exact_promise, needs_journal, promised_ends, promised_groups,
+    PROMISES_DIR, SAVED_DIR, Ticks, has_exact_promise, promised_ends, promised_groups,
 };
 pub use recovery::losses::ASIDE_MARK;
 pub use recovery::losses::{Cause, LOSSES_DIR, Loss, REPLACED_LOG_SUFFIX};

@@ -155,6 +155,21 @@ fn the_first_minute_is_as_the_readme_shows_it() {
 }
 
 #[test]
+fn a_killed_node_without_its_identity_is_corrupt_and_not_foreign() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let serving = Serving::start(&data, 0);
+    pipe(&["produce", "--server", &serving.server, "default"], b"one\n");
+    drop(serving);
+    ["state.a", "state.b"]
+        .into_iter()
+        .for_each(|name| fs::remove_file(data.join("node").join(name)).unwrap());
+    let refused = run(&["serve", "--data-dir", data.to_str().unwrap(), "--rpc-port", "0"]);
+    assert_eq!(refused.status.code(), Some(4), "{}", text(&refused.stderr));
+    assert!(text(&refused.stderr).contains("no saved identity verifies"), "{}", text(&refused.stderr));
+}
+
+#[test]
 fn a_group_prints_each_record_once_and_deleting_spares_other_partitions() {
     let dir = tempfile::tempdir().unwrap();
     let serving = Serving::start(&dir.path().join("data"), 0);

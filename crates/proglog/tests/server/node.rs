@@ -240,6 +240,26 @@ async fn the_space_put_by_is_kept_for_what_gives_space_back() {
     node.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn the_marker_of_the_journal_is_retried_after_a_full_disk_and_goes_with_a_clean_stop() {
+    let (disk, marker) = (SimDisk::new(1), Path::new("/node/node/needs-journal"));
+    disk.inject(DiskFault::nth(0, "needs-journal", FaultKind::Enospc).forever());
+    let first = open(&disk).await;
+    assert_eq!(append(&first, "default", b"one").await, 0);
+    assert!(!disk.exists(marker));
+    disk.clear_faults();
+    let is_durable = async || disk.power_fail(CrashStyle::NothingUnsynced, 0).exists(marker);
+    until("the marker is durable", async || disk.exists(marker) && is_durable().await).await;
+    first.stop().await.unwrap();
+    assert!(!is_durable().await);
+
+    let second = open(&disk).await;
+    first.stop().await.unwrap();
+    assert!(is_durable().await, "only the node that has the lock removes it");
+    second.stop().await.unwrap();
+}
+
 async fn live(disk: &SimDisk, choices: &mut Choices) -> Vec<Known> {
     let (mut history, mut known) = (vec![Known::default()], Known::default());
     for _life in 0..2 {

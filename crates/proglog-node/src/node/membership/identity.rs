@@ -113,6 +113,10 @@ impl IdentityFile {
                 "it holds {foreign}, and no node has written it; choose another directory"
             )));
         }
+        // Else the open would call the journal's marker a foreign file, and advise an empty directory.
+        if env.disk.exists(&dir.join(NODE_DIR)) && !FinalData::is_in(env, &dir.join(NODE_DIR))? {
+            expect_new(env, dir)?;
+        }
         let file = FinalData::open_in(env.clone(), dir.join(NODE_DIR), FinalDataOptions::default())?;
         let Some(saved) = file.get() else {
             expect_new(env, dir)?;

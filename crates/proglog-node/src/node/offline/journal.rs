@@ -8,10 +8,10 @@ use std::io;
 use std::path::Path;
 
 use lsfs::{Env, Journal, JournalOptions};
-use proglog_replication::raft::{LocalGroups, has_exact_promise, needs_journal, promised_groups};
+use proglog_replication::raft::{LocalGroups, has_exact_promise, promised_groups};
 
 use super::files::partition_logs;
-use crate::node::layout::{COPIED_FILE, JOURNAL_DIR, META_GROUP, group_of, place_of_dir};
+use crate::node::layout::{JOURNAL_DIR, META_GROUP, NEEDS_JOURNAL_FILE, group_of, place_of_dir};
 
 /// What the tools say if [`is_journal_missing`].
 #[doc(hidden)]
@@ -54,19 +54,14 @@ pub(in crate::node) fn open_journal(
         tracing::error!(dir = %node_dir.display(), "the journal is missing; after a power failure, partitions may lack their last records");
         mark()?;
     }
-    let journal = Journal::open_reporting(env.clone(), node_dir.join(JOURNAL_DIR), options, mark)?;
-    groups.ledger.set_needs_journal(true);
-    // A full disk must not keep the node from starting. The periodic save tries again, and logs its failure.
-    let _saved = groups.ledger.save();
-    Ok(journal)
+    Journal::open_reporting(env.clone(), node_dir.join(JOURNAL_DIR), options, mark)
 }
 
-/// Whether the node needs its journal, and has neither its manifests nor its records. A backup, which has the file `copied`, needs none.
+/// Whether the node needs its journal, and has neither its manifests nor its records. A backup needs none.
 #[doc(hidden)]
 pub fn is_journal_missing(env: &Env, node_dir: &Path) -> bool {
     matches!(lsfs::log::store_in(env, &node_dir.join(JOURNAL_DIR)), Ok(None))
-        && !env.disk.exists(&node_dir.join(COPIED_FILE))
-        && needs_journal(env, node_dir)
+        && env.disk.exists(&node_dir.join(NEEDS_JOURNAL_FILE))
 }
 
 /// Whether the journal is missing, and the machine has restarted since the node ran. After a mere kill, the logs have everything.

@@ -1,14 +1,20 @@
 //! What all partitions of a node share on its disk: a journal, and a disk on which each keeps one descriptor.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 use std::time::Duration;
 
+use lsfs::io::OpenMode;
 use lsfs::{Env, Journal, JournalOptions};
 use proglog_partition::partition::Partition;
 use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use proglog_wire::threads::{blocking, is_simulated};
 
+use crate::node::layout::{NEEDS_JOURNAL_FILE, NODE_DIR};
 use crate::node::offline::journal::open_journal;
 
 #[derive(Clone)]
@@ -17,6 +23,9 @@ pub(crate) struct Storage {
     /// It stays in the directory of the node, also if that is renamed. A log that is opened in it uses the journal.
     pub(super) lean: Env,
     pub(crate) journal: Journal,
+    dir: PathBuf,
+    /// Whether [`NEEDS_JOURNAL_FILE`] is durable.
+    has_marker: Arc<AtomicBool>,
 }
 
 /// Lets the batches of a request, or of a peer's frames, share a sync. The journal's thread would else begin with the first alone.
@@ -52,7 +61,32 @@ impl Storage {
         }
         let journal = open_journal(&held, dir, options, groups)?;
         let lean = journal.attach(Env { disk: held.disk.lean().unwrap_or(held.disk), ..held });
-        Ok(Storage { env, lean, journal })
+        let storage = Storage { env, lean, journal, dir: dir.to_path_buf(), has_marker: Arc::default() };
+        // A full disk must not keep the node from starting.
+        if let Err(error) = storage.mark_journal_needed() {
+            tracing::warn!(%error, "could not create {NEEDS_JOURNAL_FILE}; until a retry succeeds, a lost journal would go unnoticed");
+        }
+        Ok(storage)
+    }
+
+    /// Durably notes that the journal may have the only copy of some writes, unless that is done.
+    pub(crate) fn mark_journal_needed(&self) -> io::Result<()> {
+        if self.has_marker.load(Relaxed) {
+            return Ok(());
+        }
+        let (disk, path) = (&self.lean.disk, self.dir.join(NEEDS_JOURNAL_FILE));
+        if !disk.exists(&path) {
+            disk.open(&path, OpenMode::CreateNew, 4096)?;
+        }
+        disk.sync_dir(&self.dir.join(NODE_DIR))?;
+        self.has_marker.store(true, Relaxed);
+        Ok(())
+    }
+
+    /// Notes that the partitions need no journal. Call it after a clean stop of all of them, while the node's directory is locked.
+    pub(crate) fn mark_clean_stop(&self) -> io::Result<()> {
+        self.lean.disk.remove_if_there(&self.dir.join(NEEDS_JOURNAL_FILE))?;
+        self.lean.disk.sync_dir(&self.dir.join(NODE_DIR))
     }
 
     pub(super) async fn open_partition(

@@ -1,4 +1,5 @@
 //! Scrubs and restores the metadata log, and replaces the damaged segments of all logs once their entries are restored.
+//! It also retries the journal's marker, if a full disk has refused that at the start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ pub(super) async fn keep_healing(replicas: Arc<Replicas>, scrubs: bool) {
     let (meta, mut next_index) = (replicas.meta.group(), 0);
     loop {
         tokio::time::sleep(ROUND_EVERY).await;
+        let storage = replicas.partitions.storage.clone();
+        let _logged_at_start = blocking(move || storage.mark_journal_needed()).await;
         if scrubs {
             let log = meta.log().clone();
             next_index = blocking(move || read_on(&log, next_index, SCRUB_BYTES)).await.0.unwrap_or(0);

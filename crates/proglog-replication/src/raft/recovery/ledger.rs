@@ -40,9 +40,6 @@ struct Saved {
     /// A peer has known a newer directory, and not all replicas have recovered from that. The saved ticks no longer show it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_old: bool,
-    /// The journal may hold the only copy of some writes: the node has opened it, and has not stopped cleanly since.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    needs_journal: bool,
 }
 
 #[derive(Default)]
@@ -59,7 +56,6 @@ struct Book {
     has_lost_ticks: bool,
     /// A peer has known a newer directory.
     is_old: bool,
-    needs_journal: bool,
 }
 
 fn page_in(dir: &Path, group: u64) -> PathBuf {
@@ -83,12 +79,6 @@ pub fn promised_ends(env: &Env, node_dir: &Path) -> BTreeMap<u64, u64> {
         .into_iter()
         .map(|(group, promised)| (group, promised.held.next.min(promised.committed.next)))
         .collect()
-}
-
-/// Whether the journal of the node in this directory may hold the only copy of some writes. Takes no lock.
-pub fn needs_journal(env: &Env, node_dir: &Path) -> bool {
-    Notes::peek::<Saved>(env, &node_dir.join(PROMISES_DIR).join(SAVED_DIR))
-        .is_some_and(|saved| saved.needs_journal)
 }
 
 /// Whether a log's promise was written into this very file since the machine has started. Takes no lock.
@@ -135,7 +125,6 @@ impl Ledger {
             peers: saved.peers.clone(),
             unmet: saved.peers.keys().copied().collect(),
             is_old: saved.is_old,
-            needs_journal: saved.needs_journal,
             ..Book::default()
         };
         *lock(&ledger.saved) = Some((notes, saved));
@@ -181,11 +170,6 @@ impl Ledger {
         self.save()
     }
 
-    /// Sets what [`needs_journal`] returns after the next save.
-    pub fn set_needs_journal(&self, needs_journal: bool) {
-        lock(&self.book).needs_journal = needs_journal;
-    }
-
     /// The logs that have a promise.
     pub(crate) fn groups(&self) -> Vec<u64> {
         lock(&self.book).logs.keys().copied().collect()
@@ -213,9 +197,9 @@ impl Ledger {
         };
         let asked = self.asked.load(SeqCst);
         // The ticks first: one that was taken over from a peer must not be saved without the doubts that came with it.
-        let (mut peers, logs, is_old, needs_journal) = {
+        let (mut peers, logs, is_old) = {
             let book = lock(&self.book);
-            (book.peers.clone(), book.logs.clone(), book.is_old, book.needs_journal)
+            (book.peers.clone(), book.logs.clone(), book.is_old)
         };
         let logs: BTreeMap<_, _> =
             logs.into_iter().map(|(group, promise)| (group, promise.publish())).collect();
@@ -230,7 +214,7 @@ impl Ledger {
                     u64::from(book.confirmed.get(peer) == Some(&ticks.told) && book.due.remove(peer));
             }
         }
-        let now = Saved { logs, peers, is_old, needs_journal };
+        let now = Saved { logs, peers, is_old };
         if now != *last {
             notes.save(&now)?;
             for (peer, ticks) in &mut lock(&self.book).peers {
@@ -322,23 +306,6 @@ mod tests {
             assert_eq!(serde_json::to_string(&saved).unwrap(), golden);
             assert!(serde_json::from_str::<Saved>(golden).unwrap() == saved, "{golden}");
         }
-    }
-
-    #[test]
-    fn a_journal_is_needed_once_that_is_stored() {
-        let env = sim_env(&SimDisk::new(1), 1);
-        let ledger = Ledger::open(&env, "/node".as_ref()).unwrap();
-        ledger.promise(7).change(|promised| promised.held.next = 5);
-        ledger.save().unwrap();
-        assert!(!needs_journal(&env, "/node".as_ref()), "as in a backup by 189bf7f");
-        ledger.set_needs_journal(true);
-        ledger.close().unwrap();
-        assert!(needs_journal(&env, "/node".as_ref()));
-        let golden = r#"{"logs":{},"peers":{},"needs_journal":true}"#;
-        assert_eq!(
-            serde_json::to_string(&Saved { needs_journal: true, ..Saved::default() }).unwrap(),
-            golden
-        );
     }
 
     #[test]
