@@ -7,11 +7,12 @@
 use std::io;
 use std::path::Path;
 
+use lsfs::io::OpenMode;
 use lsfs::{Env, Journal, JournalOptions};
 use proglog_replication::raft::{LocalGroups, has_exact_promise, promised_groups};
 
 use super::files::partition_logs;
-use crate::node::layout::{JOURNAL_DIR, META_GROUP, NEEDS_JOURNAL_FILE, group_of, place_of_dir};
+use crate::node::layout::{JOURNAL_DIR, META_GROUP, NEEDS_JOURNAL_FILE, NODE_DIR, group_of, place_of_dir};
 
 /// What the tools say if [`is_journal_missing`].
 #[doc(hidden)]
@@ -55,6 +56,17 @@ pub(in crate::node) fn open_journal(
         mark()?;
     }
     Journal::open_reporting(env.clone(), node_dir.join(JOURNAL_DIR), options, mark)
+}
+
+/// Durably sets whether the journal may have the only copy of some writes. The caller has the lock of the node's directory.
+pub(in crate::node) fn set_needs_journal(env: &Env, node_dir: &Path, is_needed: bool) -> io::Result<()> {
+    let marker = node_dir.join(NEEDS_JOURNAL_FILE);
+    if !is_needed {
+        env.disk.remove_if_there(&marker)?;
+    } else if !env.disk.exists(&marker) {
+        env.disk.open(&marker, OpenMode::CreateNew, 4096)?;
+    }
+    env.disk.sync_dir(&node_dir.join(NODE_DIR))
 }
 
 /// Whether the node needs its journal, and has neither its manifests nor its records. A backup needs none.

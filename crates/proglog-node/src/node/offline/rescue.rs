@@ -9,7 +9,7 @@ use proglog_replication::raft::{GroupError, LocalGroups, drop_promises, final_st
 
 use super::files::{files_of, missing_logs};
 use super::former_ends::{save_ends, topic_ends};
-use super::journal::replay_journal;
+use super::journal::{replay_journal, set_needs_journal};
 use super::logs::{open_repaired, open_stopped};
 use super::salvage::StoppedNode;
 use super::torn_transactions::note_torn_transactions;
@@ -43,6 +43,8 @@ pub fn leave_old_cluster(env: &Env, dir: &Path) -> Result<(), NodeError> {
         let logs = logs.chain(missing.into_keys().map(|group| (group, None)));
         drop_promises::<PartitionState>(env, dir, logs, |log| open_repaired(env, log))
             .map_err(GroupError::from)?;
+        // The journal is replayed, or its loss is listed. A start would list that again, and less exactly.
+        set_needs_journal(env, dir, false).map_err(failed)?;
         note_torn_transactions(env, dir, &files.logs)?;
     }
     Ok(file.close()?)

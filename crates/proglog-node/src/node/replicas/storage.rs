@@ -8,14 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 use std::time::Duration;
 
-use lsfs::io::OpenMode;
 use lsfs::{Env, Journal, JournalOptions};
 use proglog_partition::partition::Partition;
 use proglog_replication::raft::{GroupError, GroupOptions, LocalGroups, Replication};
 use proglog_wire::threads::{blocking, is_simulated};
 
-use crate::node::layout::{NEEDS_JOURNAL_FILE, NODE_DIR};
-use crate::node::offline::journal::open_journal;
+use crate::node::layout::NEEDS_JOURNAL_FILE;
+use crate::node::offline::journal::{open_journal, set_needs_journal};
 
 #[derive(Clone)]
 pub(crate) struct Storage {
@@ -71,22 +70,16 @@ impl Storage {
 
     /// Durably notes that the journal may have the only copy of some writes, unless that is done.
     pub(crate) fn mark_journal_needed(&self) -> io::Result<()> {
-        if self.has_marker.load(Relaxed) {
-            return Ok(());
+        if !self.has_marker.load(Relaxed) {
+            set_needs_journal(&self.lean, &self.dir, true)?;
+            self.has_marker.store(true, Relaxed);
         }
-        let (disk, path) = (&self.lean.disk, self.dir.join(NEEDS_JOURNAL_FILE));
-        if !disk.exists(&path) {
-            disk.open(&path, OpenMode::CreateNew, 4096)?;
-        }
-        disk.sync_dir(&self.dir.join(NODE_DIR))?;
-        self.has_marker.store(true, Relaxed);
         Ok(())
     }
 
     /// Notes that the partitions need no journal. Call it after a clean stop of all of them, while the node's directory is locked.
     pub(crate) fn mark_clean_stop(&self) -> io::Result<()> {
-        self.lean.disk.remove_if_there(&self.dir.join(NEEDS_JOURNAL_FILE))?;
-        self.lean.disk.sync_dir(&self.dir.join(NODE_DIR))
+        set_needs_journal(&self.lean, &self.dir, false)
     }
 
     pub(super) async fn open_partition(

@@ -68,7 +68,10 @@ pub fn drop_promises<'a, S: State>(
     let (ledger, losses) = (Ledger::open(env, node_dir)?, Losses::open(env, node_dir)?);
     for (group, dir) in logs {
         let promised = ledger.promise(group).get();
-        let all = vec![(0, Some(promised.next_offset))];
+        let mut all = vec![(0, Some(promised.next_offset))];
+        if promised.trust != Trust::Sure {
+            all.push((promised.next_offset, None));
+        }
         let lacking = match dir {
             Some(dir) if lsfs_raft::is_log(env, dir)? => {
                 match open(dir).and_then(|log| lacking::<S>(env, &log, promised)) {
