@@ -214,6 +214,7 @@ fn no_tool_gives_up_the_records_of_a_journal_that_can_be_put_back() {
     let (partition, other) = (data.join("topics/orders-1/0"), data.join("topics/other-2/0"));
     fs::remove_file(other.join("entries/manifest.a")).unwrap();
     lsfs!("verify", &data).run().expect(4).prints(&missing);
+    lsfs!("inspect", &data).run().expect(4).prints(&missing);
     lsfs!("repair", &data, "--yes").run().expect(4).prints(&missing);
     lsfs!("repair", &other, "--yes").run().expect(4).says(&missing);
     lsfs!("proglog", "fsck", &data).run().expect(4).says(&missing);
@@ -244,6 +245,18 @@ fn the_recovery_of_a_log_that_does_not_open_calls_no_intact_record_lost() {
         until_ready(&address);
         assert_eq!(numbers(&address, "consume orders"), Vec::from_iter(0..60));
         stop(running);
+    }
+}
+
+#[test]
+fn the_tools_name_a_lost_identity() {
+    let (_scratch, data) = Scratch::with_path("data");
+    leave_the_end_of_60_to_the_journal(&data);
+    ["state.a", "state.b"]
+        .into_iter()
+        .for_each(|name| fs::remove_file(data.join("node").join(name)).unwrap());
+    for tool in ["verify", "inspect"] {
+        lsfs!(tool, &data).run().expect(4).says(&["no saved identity verifies"]);
     }
 }
 
@@ -282,6 +295,7 @@ fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
         ("all", "backup"),
         ("all and promises", "start"),
         ("all and promises", "backup"),
+        ("all and promises", "rescue"),
         ("all, and damaged promises", "start"),
         ("all, in a copy", "start"),
     ];
@@ -306,6 +320,9 @@ fn records_that_only_a_damaged_journal_had_are_reported_whoever_replays_it() {
             for name in ["state.a", "state.b"] {
                 fs::write(data.join("promises/saved").join(name), [7; 4096]).unwrap();
             }
+        }
+        if damage.starts_with("all") {
+            lsfs!("verify", &data).run().expect(4).prints(&["journal is missing"]);
         }
         match way {
             "start" => {}
@@ -376,6 +393,20 @@ fn a_rescue_names_the_records_of_a_log_that_is_gone() {
         at(&address, "cluster losses").run().expect(1).prints(&["orders/0 has lost the records 0 to 59"]);
         stop(running);
     }
+}
+
+#[test]
+fn a_rescue_reports_a_log_that_has_lost_its_state_with_its_promise_and_the_journal() {
+    let (_scratch, data) = Scratch::with_path("data");
+    let partition = zero_the_end_of_60(&data);
+    [partition.join("state"), data.join("promises")].iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
+    lsfs!("cluster", "rescue", &data, "--yes").run().expect(0);
+    let (running, address) = start(&data);
+    at(&address, "cluster losses")
+        .run()
+        .expect(1)
+        .prints(&["orders/0 may have lost records from offset 0 on"]);
+    stop(running);
 }
 
 #[test]

@@ -81,7 +81,10 @@ fn inspect(dir: &Path) -> anyhow::Result<Inspected> {
     let parts = parts(&files.parts)?;
     let health = match writer_of(dir)? {
         Some(writer) => Health::Open { pid: writer.pid },
-        None => first_damage(dir, &parts).map_or(Health::Intact, |damage| Health::Damaged { damage }),
+        None => {
+            let damage = missing_journal(dir).or_else(|| first_damage(dir, &parts));
+            damage.map_or(Health::Intact, |damage| Health::Damaged { damage })
+        }
     };
     let (name, cluster_id) =
         files.identity.map(|Identity { name, cluster_id, .. }| (name, cluster_id)).unzip();
@@ -194,21 +197,28 @@ fn damage_of(dir: &Path, reason: impl Into<String>) -> Damage {
 }
 
 fn verify(dir: &Path) -> anyhow::Result<Verified> {
+    let Some(damage) = missing_journal(dir) else { return verify_logs(dir) };
+    let mut verified = verify_logs(dir).unwrap_or_else(|error| {
+        eprintln!("lsfs: not all was read: {error:#}");
+        Verified::new(dir)
+    });
+    verified.damage.push(damage);
+    Ok(verified)
+}
+
+fn verify_logs(dir: &Path) -> anyhow::Result<Verified> {
     let mut verified = Verified::new(dir);
     verify_parts(dir)?.into_iter().for_each(|part| verified.add(part));
     if verified.damage.is_empty() {
         verified.add(verify_ends(dir)?);
     }
-    verified.add(verify_journal_exists(dir));
     Ok(verified)
 }
 
-fn verify_journal_exists(dir: &Path) -> Verified {
-    let (env, mut verified) = (Env::default(), Verified::new(dir));
-    if is_journal_missing(&env, dir) && !is_in_use(&env, dir) {
-        verified.damage.push(damage_of(&dir.join(JOURNAL_DIR), JOURNAL_MISSING));
-    }
-    verified
+fn missing_journal(dir: &Path) -> Option<Damage> {
+    let env = Env::default();
+    (is_journal_missing(&env, dir) && !is_in_use(&env, dir))
+        .then(|| damage_of(&dir.join(JOURNAL_DIR), JOURNAL_MISSING))
 }
 
 /// A log that has lost its end looks whole by itself. A node that runs has compared them when it started.
@@ -234,8 +244,9 @@ fn verify_ends(dir: &Path) -> anyhow::Result<Verified> {
 /// Each log has a repair of its own, and whoever starts it should know which one it is.
 fn plan_repair(dir: &Path) -> anyhow::Result<Planned> {
     // First, because the journal may have what a damaged partition lacks.
-    let journal = verify_journal_exists(dir);
-    if !journal.damage.is_empty() {
+    if let Some(damage) = missing_journal(dir) {
+        let mut journal = Verified::new(dir);
+        journal.damage.push(damage);
         return Ok(Planned::without_repair(journal));
     }
     match verify_parts(dir)?.into_iter().find(|part| !part.damage.is_empty()) {

@@ -31,9 +31,10 @@ pub struct NodeFiles {
     pub logs: Vec<PathBuf>,
 }
 
-/// Whether a directory is that of a node.
+/// Whether a directory is that of a node, even if that has lost its identity.
 pub fn is_node(env: &Env, dir: &Path) -> lsfs::Result<bool> {
-    Ok(env.disk.exists(&dir.join(META_DIR)) && FinalData::is_in(env, &dir.join(NODE_DIR))?)
+    let has = |name: &str| env.disk.exists(&dir.join(name));
+    Ok(has(META_DIR) && (has(NODE_DIR) && has(TOPICS_DIR) || FinalData::is_in(env, &dir.join(NODE_DIR))?))
 }
 
 /// Looks what is in the directory of a node. Takes no lock.
