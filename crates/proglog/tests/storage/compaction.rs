@@ -283,6 +283,25 @@ async fn a_full_disk_ends_a_pass_and_nothing_else() {
     assert!(failures > 0);
 }
 
+/// A producer hears of its batch before the replica's cache counts it as applied.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_is_compacted_right_after_its_acknowledgement_is_not_read_from_memory() {
+    let partition = open(&SimDisk::new(1)).await;
+    for round in 0..200 {
+        let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+        for value in [b"old", b"new"] {
+            builder
+                .push(&NewRecord { key: Some(b"key"), value: Some(value), ..NewRecord::default() })
+                .unwrap();
+        }
+        let mut next = partition.produce(builder.finish(Producer::NONE).unwrap().into()).await.unwrap();
+        let last = next + 1;
+        compact(&partition, &ROOMY).unwrap();
+        let offsets = Vec::from_iter(read(&partition, &mut next).await.into_iter().map(|(offset, _)| offset));
+        assert_eq!(offsets, [last], "round {round}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_without_keys_stay_between_those_that_go() {
     let (mut choices, mut model, partition) =

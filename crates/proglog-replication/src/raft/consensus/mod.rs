@@ -86,6 +86,8 @@ struct Core {
     is_loading: bool,
     /// The log's `change_count` for which the cached entries are valid.
     cached_changes: u64,
+    /// Cached entries before this index may have been rewritten in the log.
+    stale_end: u64,
 }
 
 /// News for the next turn. As a [`Waker`], it has that turn run the timer.
@@ -145,6 +147,7 @@ impl Consensus {
                     loaded: None,
                     is_loading: false,
                     cached_changes: 0,
+                    stale_end: 0,
                 }),
                 signals,
                 changed: Notify::new(),

@@ -42,9 +42,14 @@ impl Consensus {
     ) -> Option<Vec<Option<Bytes>>> {
         let core = &mut *lock(&self.core);
         let changes = self.gate.log.change_count().ok()?;
-        if std::mem::replace(&mut core.cached_changes, changes) != changes {
-            // Compaction may have rewritten them.
-            core.replica.log_mut().evict_before(u64::MAX);
+        if core.cached_changes != changes {
+            // Compaction may have rewritten any committed entry. Eviction keeps those that the state machine has only just applied.
+            core.stale_end = self.gate.log.commit_index().ok()?.map_or(0, |index| index + 1);
+            core.cached_changes = changes;
+            core.replica.log_mut().evict_before(core.stale_end);
+        }
+        if indexes.start < core.stale_end {
+            return None;
         }
         Some(core.replica.log().cached(indexes, bytes_max)?.map(|entry| entry.command().cloned()).collect())
     }
