@@ -66,6 +66,23 @@ impl Site {
             .unwrap()
     }
 
+    /// Makes the store a symbolic link, in one step. A link to itself is an outage that no write in flight can undo.
+    fn link_store(&self, target: &str) {
+        std::os::unix::fs::symlink(target, self.path("link")).unwrap();
+        fs::rename(self.path("link"), self.path("store")).unwrap();
+    }
+
+    /// Starts the node `a` on a store that can be slowed down, and that is a link to `objects`.
+    async fn start_throttled(&self, grace: Duration) -> (Arc<Node>, Arc<ThrottledStore<Directory>>) {
+        let dir = self.path("store");
+        fs::rename(&dir, self.path("objects")).unwrap();
+        self.link_store("objects");
+        let store = Arc::new(ThrottledStore::new(Directory::new(&dir), ThrottleConfig::default()));
+        let options = StoreOptions::new(&dir.display().to_string(), Arc::clone(&store) as _, Threads::here());
+        let options = StoreOptions { pace: self.options().pace, grace, ..options };
+        (Running::with_store(&self.path("a"), "a", &[], Some(options)).await.unwrap().node, store)
+    }
+
     /// Leaves the node `a` stopped, with ten records that have moved to the store.
     async fn leave_ten_records(&self) {
         let running = self.start("a", &[]).await;
@@ -356,11 +373,7 @@ async fn garbage_stays_while_a_partition_cannot_say_what_it_has_in_the_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_is_well_once_garbage_may_go_however_long_that_takes() {
     let site = Site::new();
-    let store = Arc::new(ThrottledStore::new(Directory::new(site.path("store")), ThrottleConfig::default()));
-    let url = site.path("store").display().to_string();
-    let options = StoreOptions::new(&url, Arc::clone(&store) as _, Threads::here());
-    let options = StoreOptions { pace: site.options().pace, grace: Duration::from_secs(3), ..options };
-    let node = Running::with_store(&site.path("a"), "a", &[], Some(options)).await.unwrap().node;
+    let (node, store) = site.start_throttled(Duration::from_secs(3)).await;
     let here = create(&node, AT_ONCE).await;
     append(&node, 1, 0..10).await;
     until_moved(&here, 10).await;
@@ -373,6 +386,59 @@ async fn all_is_well_once_garbage_may_go_however_long_that_takes() {
     store.config_mut(|config| config.wait_list_per_call = Duration::from_secs(3600));
     node.trim(TOPIC, 0, 10).await.unwrap();
     until("all is well", async || figures(&node).await.trouble.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outages_are_reported_and_the_state_is_copied_during_a_long_collection() {
+    let site = Site::new();
+    // Without a grace period, a collection is always due.
+    let (node, store) = site.start_throttled(Duration::ZERO).await;
+    let here = create(&node, AT_ONCE).await;
+    append(&node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    // The next collection does not end.
+    store.config_mut(|config| config.wait_list_per_call = Duration::from_secs(3600));
+    let state = async || Some(site.view().await?.tree().file("@cluster/state")?.key_in("topics"));
+    for topic in ["second", "third", "fourth"] {
+        site.link_store("store");
+        until("the outage is reported", async || figures(&node).await.trouble.is_some()).await;
+        site.link_store("objects");
+        until("the node is healthy", async || figures(&node).await.trouble.is_none()).await;
+        let before = state().await;
+        node.create_topic(topic, 1, Vec::new(), false).await.unwrap();
+        until("the state is copied", async || state().await != before).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alarm_of_failed_collections_ends_with_an_outage_and_returns_if_they_still_fail() {
+    let site = Site::new();
+    let (node, store) = site.start_throttled(Duration::ZERO).await;
+    let here = create(&node, AT_ONCE).await;
+    append(&node, 1, 0..10).await;
+    until_moved(&here, 10).await;
+    // Only a collection reads the pins.
+    let pin = site.path("objects/namespaces/topics/pins/broken");
+    fs::create_dir_all(pin.parent().unwrap()).unwrap();
+    fs::write(&pin, "nonsense").unwrap();
+    until_trouble(&node, "nonsense").await;
+    let trouble = async || figures(&node).await.trouble;
+    let outage = async || {
+        site.link_store("store");
+        until("the outage is reported", async || trouble().await.is_some_and(|it| it.count >= 2)).await;
+    };
+    outage().await;
+    site.link_store("objects");
+    let ended_ms = node.now_ms();
+    until("there is a new alarm", async || trouble().await.is_some_and(|it| it.since_ms >= ended_ms)).await;
+    until_trouble(&node, "nonsense").await;
+
+    outage().await;
+    fs::remove_file(pin).unwrap();
+    // The retry does not end.
+    store.config_mut(|config| config.wait_list_per_call = Duration::from_secs(3600));
+    site.link_store("objects");
+    until("the node is healthy", async || trouble().await.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,6 +6,7 @@ mod backup;
 mod catching_up;
 mod compacting;
 mod disk;
+mod garbage;
 mod greeting;
 mod healing;
 mod health;

@@ -2,19 +2,19 @@
 //! order if it leads the meta log.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use lsfs::Env;
 use proglog_partition::partition::Partition;
 use proglog_partition::tier::{Needed, Tier, TierError, first_offset_of, topic_of};
+use proglog_wire::threads::lock;
 use seekfs::View;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::garbage::{COLLECT_EVERY, Collector};
 use super::unshared_store::prune;
 use super::upload_delay::UploadDelay;
-use crate::api::NodeFigures;
 use crate::meta::{IdSkip, MetaLog, MetaState};
 use crate::node::admin::Admin;
 use crate::node::clock::now_ms;
@@ -25,10 +25,6 @@ use crate::node::routing::Router;
 
 /// Turns between two copies of the meta log's state, and between two checks of files. A turn is a second.
 const COPY_EVERY: u32 = 60;
-/// Garbage is collected at least as often as this.
-const COLLECT_EVERY: u32 = 3600;
-/// A collection that has failed waits no more turns: the node is not well meanwhile.
-const COLLECT_AGAIN_AFTER: u32 = 30;
 /// Turns between two looks at an own object store that the cluster has outgrown.
 const PRUNE_EVERY: u32 = 6;
 /// What has failed waits no more turns.
@@ -38,8 +34,6 @@ const CHECKS_MAX: usize = 100;
 const CHECK_TURNS: u32 = 2;
 /// What troubles are of that are of no partition or file.
 const CLUSTER: &str = "";
-const GARBAGE: &str = "garbage";
-const GARBAGE_HELD: &str = "garbage held";
 const PRUNING: &str = "pruning";
 
 pub(super) struct Tiering {
@@ -214,25 +208,13 @@ struct Upkeep {
     /// The last file that was checked.
     checked: String,
     due_at: Option<Instant>,
-    collect_at: Option<Instant>,
-    /// The turns between the last collection and the next one, if it has failed.
-    collect_pause: u32,
+    /// Shared by the loop, which polls it, and the upkeep, which starts it.
+    collector: Arc<Mutex<Collector>>,
 }
 
 impl Upkeep {
     fn is_due(&self) -> bool {
         self.due_at.is_none_or(|at| at <= Instant::now())
-    }
-
-    fn collects_early(&self, tier: &Tier) -> bool {
-        self.collect_pause == 0 && tier.is_collection_urgent()
-    }
-
-    /// Soon at first: after an outage, partitions have their leaders a moment later than the meta log.
-    fn collect_again(&mut self, pace: Duration) {
-        self.collect_pause = (self.collect_pause * 2).clamp(2, COLLECT_AGAIN_AFTER);
-        self.collect_at = Some(Instant::now() + pace * self.collect_pause);
-        self.due_at = self.collect_at;
     }
 }
 
@@ -273,21 +255,33 @@ pub(super) async fn keep_tiering(tiering: Arc<Tiering>, tier: Arc<Tier>) {
             pruning.turns_left = PRUNE_EVERY;
         }
         before.into_values().for_each(|gone| gone.forget(&tier));
+        let was_failing = upkeeping.pause > 0;
         if let Some(done) = upkeeping.turn(&tier, CLUSTER).await {
             upkeep = done;
+            if was_failing {
+                lock(&upkeep.collector).note_end_of_outage(&tier);
+            }
         }
         let leading = tiering.meta.leading_term().map(|term| (tiering.meta.read(MetaState::changes), term));
+        let mut collector = lock(&upkeep.collector);
+        collector.poll(&tier);
+        if leading.is_none() {
+            collector.clear_failures(&tier);
+        }
+        if collector.is_retry_due() {
+            upkeep.due_at = None;
+        }
         if upkeeping.is_free()
             && (upkeep.is_due()
                 || upkeeping.pause > 0
-                || leading.is_some() && (leading != upkeep.copied || upkeep.collects_early(&tier)))
+                || leading.is_some() && (leading != upkeep.copied || collector.is_urgent(&tier)))
         {
             upkeeping.start(keep_up(Arc::clone(&tiering), Arc::clone(&tier), upkeep.clone(), leading));
         }
     }
 }
 
-/// Looks whether the store answers, and checks some files. The leader of the meta log also copies its state, and removes what is not needed.
+/// Looks whether the store answers, and checks some files. The leader of the meta log also copies its state, and starts garbage collections.
 async fn keep_up(
     tiering: Arc<Tiering>,
     tier: Arc<Tier>,
@@ -296,7 +290,7 @@ async fn keep_up(
 ) -> Result<Upkeep, MoveFault> {
     let (options, is_wanted) = (tier.options(), tiering.replicas.needs_copy_of_state());
     let has_changed = std::mem::replace(&mut upkeep.copied, leading) != leading;
-    let only_collects = !has_changed && !upkeep.is_due() && upkeep.collects_early(&tier);
+    let only_collects = !has_changed && !upkeep.is_due() && lock(&upkeep.collector).is_urgent(&tier);
     if !only_collects {
         upkeep.due_at = Some(Instant::now() + options.pace * COPY_EVERY);
         tier.drop_spare_memory();
@@ -305,100 +299,30 @@ async fn keep_up(
         Ok(()) => tier.present().await,
         Err(error) => Err(error),
     };
-    let view = match seen {
-        // Nobody has asked for a store.
-        Err(_) if !is_wanted && options.is_own => return Ok(upkeep),
-        Ok(None) if !is_wanted => return Ok(upkeep),
-        seen => seen?,
-    };
+    // Nobody has asked for a store.
+    if !is_wanted && seen.as_ref().map_or(options.is_own, Option::is_none) {
+        lock(&upkeep.collector).clear_failures(&tier);
+        return Ok(upkeep);
+    }
+    let view = seen?;
     // Only the node that was rescued or recovered knows that it may take the namespace over.
     if !tiering.membership.identity.former_ids.is_empty() {
         tier.begin().await?;
     }
     if leading.is_some() {
-        let after = |turns| Instant::now() + (options.pace * turns).min(tier.collection_interval());
-        let collects = *upkeep.collect_at.get_or_insert(after(COLLECT_EVERY)) <= Instant::now()
-            || upkeep.collects_early(&tier);
+        let collects = lock(&upkeep.collector).is_due(&tier);
         if tier.is_collection_urgent() {
             tiering.replicas.room.need();
         }
         copy_state(&tiering, &tier, has_changed || collects).await?;
         if collects {
-            let collect = async {
-                check_nothing_lacks(&tiering, &tier).await.map_err(|error| (GARBAGE_HELD, error))?;
-                // The collection may take minutes, and nothing is wrong meanwhile.
-                tier.troubles.end(GARBAGE_HELD);
-                tier.collect_garbage().await.map_err(|error| (GARBAGE, error))
-            };
-            // If it fails, the rest goes on.
-            match collect.await {
-                Ok(()) | Err((_, TierError::Overtaken(_))) => {
-                    tier.troubles.end(GARBAGE_HELD);
-                    tier.troubles.end(GARBAGE);
-                    (upkeep.collect_at, upkeep.collect_pause) = (Some(after(COLLECT_EVERY)), 0);
-                }
-                // A partition that is being created or is electing its leader is no reason for an alarm.
-                Err((GARBAGE_HELD, _)) if upkeep.collect_pause == 0 => upkeep.collect_again(options.pace),
-                Err((what, error)) => {
-                    tier.troubles.note(what, &error);
-                    upkeep.collect_again(options.pace);
-                }
-            }
+            lock(&upkeep.collector).start(&tiering, &tier);
         }
-    } else {
-        tier.troubles.end(GARBAGE_HELD);
-        tier.troubles.end(GARBAGE);
     }
     if let Some(view) = view.filter(|_| !only_collects) {
         check_files(&tiering, &tier, &view, &mut upkeep.checked).await?;
     }
     Ok(upkeep)
-}
-
-/// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
-async fn check_nothing_lacks(tiering: &Arc<Tiering>, tier: &Arc<Tier>) -> Result<(), TierError> {
-    // A later version may have had a sound copy.
-    let knows_damage =
-        |figures: &NodeFigures| figures.store.as_ref().is_some_and(|store| store.damaged_files > 0);
-    if let Some(NodeFigures { name, .. }) =
-        tiering.admin.cluster_figures().await.nodes.into_iter().find(knows_damage)
-    {
-        return Err(TierError::Refused(format!(
-            "garbage stays in the object store while {name} knows a damaged file there"
-        )));
-    }
-    let is_deleted = |id| tiering.meta.read(|state| state.has_deleted(id));
-    let mut said = Vec::new();
-    for (name, topic) in tiering.replicas.topics() {
-        for number in 0..topic.partitions {
-            if is_deleted(topic.id) {
-                break;
-            }
-            let info = match tiering.router.describe(&topic, number).await {
-                Ok(info) if info.tiered_offset > info.start_offset => info,
-                // Also of a topic that is not tiered: it may have been.
-                Err(fault) if !is_deleted(topic.id) => {
-                    return Err(TierError::Refused(format!(
-                        "garbage stays in the object store while {name}/{number} cannot be asked: {fault}"
-                    )));
-                }
-                _ => continue,
-            };
-            said.push((tier.folder(&name, topic.id, number), info.tiered_offset));
-        }
-    }
-    let view = tier.begin().await?.view;
-    for (folder, tiered) in said {
-        let end = folder
-            .ends(&view)
-            .await?
-            .filter(|ends| ends.topic_id == folder.topic_id())
-            .map_or(0, |ends| ends.next_offset);
-        if end < tiered && !is_deleted(folder.topic_id()) {
-            return Err(folder.lacks(end));
-        }
-    }
-    Ok(())
 }
 
 /// Publishes the state of the meta log, and removes the files of topics that were deleted if there may be any.
@@ -484,22 +408,4 @@ async fn check_files(
         checked.clear();
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_collection_that_has_failed_does_not_wait_for_the_next_copy() {
-        let (mut upkeep, pace) = (Upkeep::default(), Duration::from_secs(1));
-        for turns in [2, 4, 8, 16, 30, 30] {
-            upkeep.due_at = Some(Instant::now() + pace * COPY_EVERY);
-            upkeep.collect_again(pace);
-            tokio::time::advance(pace * (turns - 1)).await;
-            assert!(!upkeep.is_due());
-            tokio::time::advance(pace).await;
-            assert!(upkeep.is_due() && upkeep.collect_at <= Some(Instant::now()));
-        }
-    }
 }
