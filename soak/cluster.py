@@ -141,6 +141,7 @@ class Cluster:
         """Whether all copies are complete, and each node says that all is well."""
         for process in [*self.nodes, self.store]:
             process.check()
+        status = ""
         try:
             if "DIFFERS" in (status := self.lsfs("cluster", "status", "--wait", "2", "--nodes", "3")):
                 raise Failed(status)
@@ -149,7 +150,7 @@ class Cluster:
                 node.http("/readyz")
                 node.http("/readyz?scope=cluster")
         except (RuntimeError, OSError, http.client.HTTPException) as error:
-            Path("not-well.txt").write_text(str(error))
+            Path("not-well.txt").write_text(f"{error}\n{status}")
             if "DIFFERS" in str(error):
                 raise Failed(error) from None
             return False
