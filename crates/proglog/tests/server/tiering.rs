@@ -428,8 +428,8 @@ async fn the_alarm_of_failed_collections_ends_with_an_outage_and_returns_if_they
         until("the outage is reported", async || trouble().await.is_some_and(|it| it.count >= 2)).await;
     };
     outage().await;
-    site.link_store("objects");
     let ended_ms = node.now_ms();
+    site.link_store("objects");
     until("there is a new alarm", async || trouble().await.is_some_and(|it| it.since_ms >= ended_ms)).await;
     until_trouble(&node, "nonsense").await;
 
