@@ -9,9 +9,6 @@ use proglog_partition::tier::{Tier, TierError};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::tiering::Tiering;
-use crate::api::NodeFigures;
-
 /// The most turns between two collections.
 pub(super) const COLLECT_EVERY: u32 = 3600;
 /// The most turns before a retry: the node may be unhealthy meanwhile.
@@ -54,9 +51,18 @@ impl Collector {
         self.running.is_empty() && self.due_at.is_some_and(|at| at <= Instant::now())
     }
 
-    pub(super) fn start(&mut self, tiering: &Arc<Tiering>, tier: &Arc<Tier>) {
+    /// Starts a collection, which deletes nothing unless `check` passes.
+    pub(super) fn start(
+        &mut self,
+        tier: Arc<Tier>,
+        check: impl Future<Output = Result<(), TierError>> + Send + 'static,
+    ) {
         assert!(self.running.is_empty(), "one garbage collection runs at a time");
-        self.running.spawn(collect(Arc::clone(tiering), Arc::clone(tier)));
+        self.running.spawn(async move {
+            check.await.map_err(|error| (CHECKING, error))?;
+            tier.troubles.end(CHECKING);
+            tier.collect_garbage().await.map_err(|error| (DELETING, error))
+        });
     }
 
     /// Takes the outcome of a collection that has ended.
@@ -101,58 +107,6 @@ impl Collector {
 
 fn after_interval(tier: &Tier) -> Instant {
     Instant::now() + (tier.options().pace * COLLECT_EVERY).min(tier.collection_interval())
-}
-
-async fn collect(tiering: Arc<Tiering>, tier: Arc<Tier>) -> Result<(), Failure> {
-    check_nothing_lacks(&tiering, &tier).await.map_err(|error| (CHECKING, error))?;
-    tier.troubles.end(CHECKING);
-    tier.collect_garbage().await.map_err(|error| (DELETING, error))
-}
-
-/// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
-async fn check_nothing_lacks(tiering: &Tiering, tier: &Arc<Tier>) -> Result<(), TierError> {
-    // A later version may have had a sound copy.
-    let knows_damage =
-        |figures: &NodeFigures| figures.store.as_ref().is_some_and(|store| store.damaged_files > 0);
-    if let Some(NodeFigures { name, .. }) =
-        tiering.admin.cluster_figures().await.nodes.into_iter().find(knows_damage)
-    {
-        return Err(TierError::Refused(format!(
-            "garbage stays in the object store while {name} knows a damaged file there"
-        )));
-    }
-    let is_deleted = |id| tiering.meta.read(|state| state.has_deleted(id));
-    let mut said = Vec::new();
-    for (name, topic) in tiering.replicas.topics() {
-        for number in 0..topic.partitions {
-            if is_deleted(topic.id) {
-                break;
-            }
-            let info = match tiering.router.describe(&topic, number).await {
-                Ok(info) if info.tiered_offset > info.start_offset => info,
-                // Also of a topic that is not tiered: it may have been.
-                Err(fault) if !is_deleted(topic.id) => {
-                    return Err(TierError::Refused(format!(
-                        "garbage stays in the object store while {name}/{number} cannot be asked: {fault}"
-                    )));
-                }
-                _ => continue,
-            };
-            said.push((tier.folder(&name, topic.id, number), info.tiered_offset));
-        }
-    }
-    let view = tier.begin().await?.view;
-    for (folder, tiered) in said {
-        let end = folder
-            .ends(&view)
-            .await?
-            .filter(|ends| ends.topic_id == folder.topic_id())
-            .map_or(0, |ends| ends.next_offset);
-        if end < tiered && !is_deleted(folder.topic_id()) {
-            return Err(folder.lacks(end));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::garbage::{COLLECT_EVERY, Collector};
 use super::unshared_store::prune;
 use super::upload_delay::UploadDelay;
+use crate::api::NodeFigures;
 use crate::meta::{IdSkip, MetaLog, MetaState};
 use crate::node::admin::Admin;
 use crate::node::clock::now_ms;
@@ -316,13 +317,60 @@ async fn keep_up(
         }
         copy_state(&tiering, &tier, has_changed || collects).await?;
         if collects {
-            lock(&upkeep.collector).start(&tiering, &tier);
+            let check = check_nothing_lacks(Arc::clone(&tiering), Arc::clone(&tier));
+            lock(&upkeep.collector).start(Arc::clone(&tier), check);
         }
     }
     if let Some(view) = view.filter(|_| !only_collects) {
         check_files(&tiering, &tier, &view, &mut upkeep.checked).await?;
     }
     Ok(upkeep)
+}
+
+/// Checks that HEAD names all that partitions have said to be in the store. If a foreign hand has set it back, records look like garbage.
+async fn check_nothing_lacks(tiering: Arc<Tiering>, tier: Arc<Tier>) -> Result<(), TierError> {
+    // A later version may have had a sound copy.
+    let knows_damage =
+        |figures: &NodeFigures| figures.store.as_ref().is_some_and(|store| store.damaged_files > 0);
+    if let Some(NodeFigures { name, .. }) =
+        tiering.admin.cluster_figures().await.nodes.into_iter().find(knows_damage)
+    {
+        return Err(TierError::Refused(format!(
+            "garbage stays in the object store while {name} knows a damaged file there"
+        )));
+    }
+    let is_deleted = |id| tiering.meta.read(|state| state.has_deleted(id));
+    let mut said = Vec::new();
+    for (name, topic) in tiering.replicas.topics() {
+        for number in 0..topic.partitions {
+            if is_deleted(topic.id) {
+                break;
+            }
+            let info = match tiering.router.describe(&topic, number).await {
+                Ok(info) if info.tiered_offset > info.start_offset => info,
+                // Also of a topic that is not tiered: it may have been.
+                Err(fault) if !is_deleted(topic.id) => {
+                    return Err(TierError::Refused(format!(
+                        "garbage stays in the object store while {name}/{number} cannot be asked: {fault}"
+                    )));
+                }
+                _ => continue,
+            };
+            said.push((tier.folder(&name, topic.id, number), info.tiered_offset));
+        }
+    }
+    let view = tier.begin().await?.view;
+    for (folder, tiered) in said {
+        let end = folder
+            .ends(&view)
+            .await?
+            .filter(|ends| ends.topic_id == folder.topic_id())
+            .map_or(0, |ends| ends.next_offset);
+        if end < tiered && !is_deleted(folder.topic_id()) {
+            return Err(folder.lacks(end));
+        }
+    }
+    Ok(())
 }
 
 /// Publishes the state of the meta log, and removes the files of topics that were deleted if there may be any.
