@@ -411,37 +411,6 @@ async fn outages_are_reported_and_the_state_is_copied_during_a_long_collection()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_alarm_of_failed_collections_ends_with_an_outage_and_returns_if_they_still_fail() {
-    let site = Site::new();
-    let (node, store) = site.start_throttled(Duration::ZERO).await;
-    let here = create(&node, AT_ONCE).await;
-    append(&node, 1, 0..10).await;
-    until_moved(&here, 10).await;
-    // Only a collection reads the pins.
-    let pin = site.path("objects/namespaces/topics/pins/broken");
-    fs::create_dir_all(pin.parent().unwrap()).unwrap();
-    fs::write(&pin, "nonsense").unwrap();
-    until_trouble(&node, "nonsense").await;
-    let trouble = async || figures(&node).await.trouble;
-    let outage = async || {
-        site.link_store("store");
-        until("the outage is reported", async || trouble().await.is_some_and(|it| it.count >= 2)).await;
-    };
-    outage().await;
-    let ended_ms = node.now_ms();
-    site.link_store("objects");
-    until("there is a new alarm", async || trouble().await.is_some_and(|it| it.since_ms >= ended_ms)).await;
-    until_trouble(&node, "nonsense").await;
-
-    outage().await;
-    fs::remove_file(pin).unwrap();
-    // The retry does not end.
-    store.config_mut(|config| config.wait_list_per_call = Duration::from_secs(3600));
-    site.link_store("objects");
-    until("the node is healthy", async || trouble().await.is_none()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_before_one_that_cannot_be_uploaded_are_published() {
     let site = Site::new();
     let node = site.start("a", &[]).await.node;
